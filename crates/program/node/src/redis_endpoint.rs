@@ -120,9 +120,10 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
     let mut options = RedisEndpointOptions::new(TokioRuntime::boot_now);
     options.timeout = settings.patience;
     options.serve_stale = settings.serve_stale;
+    let cluster = loaded.spec.cluster.clone();
     let router = Router::new(loaded, settings, peers.ok())
         .map_err(|error| invalid(format!("redis.url: {error}")))?;
-    let endpoint = RedisEndpoint::start(router.route(), options);
+    let endpoint = RedisEndpoint::start(&cluster, router.route(), options);
 
     // All sources of the route run, because new settings can switch between them.
     let handle = endpoint.clone();

@@ -1,5 +1,6 @@
-//! Serves one client, usually a meeting server. A Redis failure never closes its connection. A Node
-//! process without an error listener on its Redis client would exit, and end all its meetings.
+//! Serves one client, usually a meeting server. A Redis failure closes its connection only if its
+//! library needs that. A Node process without an error listener on its Redis client would exit, and
+//! end all its meetings.
 //!
 //! The [`Dispatcher`] answers or forwards each command, and the [`Outbox`] returns the replies in
 //! the order of the commands. A command that may switch the server connection is *held* until all
@@ -13,7 +14,7 @@ use crate::dispatch::Dispatcher;
 use crate::frame::{CommandArguments, RespError, Scanner, command, line};
 use crate::listener::{ClientReader, ClientWriter};
 use crate::outbox::Outbox;
-use crate::queue::Request;
+use crate::request::Request;
 use crate::server_connections::ServerConnections;
 use bytes::{Buf, Bytes, BytesMut};
 use std::future::poll_fn;
@@ -65,7 +66,8 @@ struct Client {
     from: ClientReader,
     dispatcher: Dispatcher,
     outbox: Rc<Outbox>,
-    /// A command that waits for all earlier replies. No other is read meanwhile.
+    /// A command that waits for all earlier replies, or for a query about it. No other is read
+    /// meanwhile.
     held: Option<(Bytes, CommandClass)>,
     input: BytesMut,
     /// Finds the end of the next command, and keeps its position between reads.
@@ -295,6 +297,7 @@ impl Client {
 
     /// Handles one command that is not part of a batch.
     fn dispatch_or_hold(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
+        let class = self.dispatcher.resolve(&message, class, received_at);
         if self.dispatcher.must_wait(class) {
             self.held = Some((message, class));
         } else {

@@ -2,9 +2,10 @@
 //! Redis. Clients normally share one server connection. After a reconnect, the endpoint resends
 //! unanswered commands if their class allows it, so those may run twice.
 
+use crate::blocking::BlockingSyntax;
 use crate::frame::CommandArguments;
+use crate::queries::Query;
 use crate::subscriptions::ChannelKind;
-use std::time::Duration;
 
 /// How the endpoint handles a command.
 ///
@@ -13,12 +14,17 @@ use std::time::Duration;
 pub(crate) enum CommandClass {
     /// Concerns the client's own connection, so the endpoint answers it.
     Local(LocalCommand),
+    /// The class depends on a fact that the server must tell.
+    Undecided(Query),
     /// Idempotent: forwarded, and sent again if no reply arrived.
     Repeatable,
     /// Not known to be idempotent: forwarded at most once.
     Once,
-    /// May wait at the server for this long, so it needs a connection of its own.
-    Blocking { time: Duration, once: bool },
+    /// May keep state in its connection: forwarded at most once, on a connection of the client's
+    /// own.
+    Unshared,
+    /// May wait at the server, so it needs a connection of its own.
+    Blocking(BlockingSyntax),
     /// Has the text of a script in the argument at this position, where the command's name is 0.
     /// The endpoint keeps the text for the next server, because Redis does not replicate scripts.
     DefinesScript { at: usize, once: bool },
@@ -78,9 +84,8 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         return CommandClass::Nothing;
     };
 
-    // An unknown command may have any effect, so it is never repeated.
     if name.len() > NAME_LENGTH_MAX {
-        return CommandClass::Once;
+        return CommandClass::Undecided(Query::Description);
     }
 
     let upper = &mut upper[..name.len()];
@@ -88,17 +93,7 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
     upper.make_ascii_uppercase();
 
     match &*upper {
-        // These commands only read.
-        b"GET" | b"MGET" | b"EXISTS" | b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME"
-        | b"TYPE" | b"STRLEN" | b"GETRANGE" | b"SCAN" | b"KEYS" | b"DBSIZE" | b"RANDOMKEY"
-        | b"HGET" | b"HMGET" | b"HGETALL" | b"HEXISTS" | b"HLEN" | b"HKEYS" | b"HVALS"
-        | b"HSCAN" | b"HSTRLEN" | b"SMEMBERS" | b"SISMEMBER" | b"SMISMEMBER" | b"SCARD"
-        | b"SSCAN" | b"ZSCORE" | b"ZMSCORE" | b"ZCARD" | b"ZCOUNT" | b"ZRANGE"
-        | b"ZRANGEBYSCORE" | b"ZREVRANGE" | b"ZRANK" | b"ZREVRANK" | b"ZSCAN" | b"LLEN"
-        | b"LRANGE" | b"LINDEX" | b"GETBIT" | b"BITCOUNT" | b"INFO" | b"TIME" | b"MEMORY"
-        | b"OBJECT" | b"LASTSAVE" | b"PUBSUB" | b"ZREVRANGEBYSCORE" | b"SINTER" | b"SUNION"
-        | b"SDIFF" | b"SINTERCARD" | b"SRANDMEMBER" | b"HRANDFIELD" | b"LPOS" | b"SORT_RO"
-        | b"LCS" | b"SUBSTR" => CommandClass::Repeatable,
+        name if is_read(name) => CommandClass::Repeatable,
         // A condition such as `NX` makes a repetition reply or act differently.
         b"SET" => classify_set(arguments),
         // Any argument after the key and the time is such a condition.
@@ -147,17 +142,15 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"SUNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Shard),
         // The timeout is in seconds. It is the last argument here, and the first in the next arm.
         b"BLPOP" | b"BRPOP" | b"BLMOVE" | b"BRPOPLPUSH" | b"BZPOPMIN" | b"BZPOPMAX" => {
-            CommandClass::Blocking {
-                time: blocking_time(arguments.last(), 1.0),
-                once: true,
-            }
+            CommandClass::Blocking(BlockingSyntax::Pop {
+                timeout_at: arguments.count(),
+            })
         }
-        b"BLMPOP" | b"BZMPOP" => CommandClass::Blocking {
-            time: blocking_time(arguments.next(), 1.0),
-            once: true,
-        },
-        b"XREAD" => classify_stream_read(arguments, false),
-        b"XREADGROUP" => classify_stream_read(arguments, true),
+        b"BLMPOP" | b"BZMPOP" => CommandClass::Blocking(BlockingSyntax::Pop { timeout_at: 1 }),
+        b"XREAD" => stream_read(arguments).map_or(CommandClass::Repeatable, CommandClass::Blocking),
+        b"XREADGROUP" => stream_read(arguments).map_or(CommandClass::Once, CommandClass::Blocking),
+        b"HIMPORT" => CommandClass::Unshared,
+        b"FLUSHDB" => CommandClass::Undecided(Query::RoomStore),
         b"WAIT" | b"WAITAOF" => {
             CommandClass::Refused("it counts the writes of one connection to one server")
         }
@@ -165,13 +158,45 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"POST" | b"HOST:" => CommandClass::Refused("this is not HTTP"),
         // These commands administer one server, or change the mode of the shared connection.
         b"ACL" | b"BGREWRITEAOF" | b"BGSAVE" | b"CLUSTER" | b"CONFIG" | b"DEBUG" | b"FAILOVER"
-        | b"FLUSHALL" | b"FLUSHDB" | b"FUNCTION" | b"LATENCY" | b"MIGRATE" | b"MODULE"
-        | b"MONITOR" | b"PSYNC" | b"READONLY" | b"READWRITE" | b"REPLCONF" | b"REPLICAOF"
-        | b"ROLE" | b"SAVE" | b"SCRIPT" | b"SHUTDOWN" | b"SLAVEOF" | b"SLOWLOG" | b"SWAPDB"
-        | b"SYNC" | b"ASKING" | b"PFDEBUG" | b"PFSELFTEST" | b"SFLUSH" | b"TRIMSLOTS" => {
+        | b"FLUSHALL" | b"FUNCTION" | b"LATENCY" | b"MIGRATE" | b"MODULE" | b"MONITOR"
+        | b"PSYNC" | b"READONLY" | b"READWRITE" | b"REPLCONF" | b"REPLICAOF" | b"ROLE"
+        | b"SAVE" | b"SCRIPT" | b"SHUTDOWN" | b"SLAVEOF" | b"SLOWLOG" | b"SWAPDB" | b"SYNC"
+        | b"ASKING" | b"PFDEBUG" | b"PFSELFTEST" | b"SFLUSH" | b"TRIMSLOTS" => {
             CommandClass::Refused("send it directly to the Redis server")
         }
-        _ => CommandClass::Once,
+        _ => CommandClass::Undecided(Query::Description),
+    }
+}
+
+/// Whether a command is known to change no data.
+pub(crate) fn only_reads(mut command: CommandArguments<'_>) -> bool {
+    let name = command.next().unwrap_or_default().to_ascii_uppercase();
+    is_read(&name)
+        || matches!(
+            &*name,
+            b"COMMAND" | b"MULTI" | b"UNWATCH" | b"WATCH" | b"XREAD"
+        )
+}
+
+/// Whether the command with this name in upper case is a read that needs no special handling.
+#[inline]
+#[expect(
+    clippy::match_like_matches_macro,
+    reason = "the macro would take a line for each name"
+)]
+fn is_read(name: &[u8]) -> bool {
+    match name {
+        b"GET" | b"MGET" | b"EXISTS" | b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME"
+        | b"TYPE" | b"STRLEN" | b"GETRANGE" | b"SCAN" | b"KEYS" | b"DBSIZE" | b"RANDOMKEY"
+        | b"HGET" | b"HMGET" | b"HGETALL" | b"HEXISTS" | b"HLEN" | b"HKEYS" | b"HVALS"
+        | b"HSCAN" | b"HSTRLEN" | b"SMEMBERS" | b"SISMEMBER" | b"SMISMEMBER" | b"SCARD"
+        | b"SSCAN" | b"ZSCORE" | b"ZMSCORE" | b"ZCARD" | b"ZCOUNT" | b"ZRANGE"
+        | b"ZRANGEBYSCORE" | b"ZREVRANGE" | b"ZRANK" | b"ZREVRANK" | b"ZSCAN" | b"LLEN"
+        | b"LRANGE" | b"LINDEX" | b"GETBIT" | b"BITCOUNT" | b"INFO" | b"TIME" | b"MEMORY"
+        | b"OBJECT" | b"LASTSAVE" | b"PUBSUB" | b"ZREVRANGEBYSCORE" | b"SINTER" | b"SUNION"
+        | b"SDIFF" | b"SINTERCARD" | b"SRANDMEMBER" | b"HRANDFIELD" | b"LPOS" | b"SORT_RO"
+        | b"LCS" | b"SUBSTR" => true,
+        _ => false,
     }
 }
 
@@ -182,42 +207,25 @@ fn is_next(arguments: &CommandArguments<'_>, word: &str) -> bool {
         .is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Reads a timeout in units of `seconds`. Zero stands for no limit, and the server rejects an
-/// invalid one at once.
-fn blocking_time(timeout: Option<&[u8]>, seconds: f64) -> Duration {
-    let number = timeout.and_then(|text| std::str::from_utf8(text).ok()?.parse::<f64>().ok());
-    match number {
-        Some(number) if number > 0.0 => {
-            Duration::try_from_secs_f64(number * seconds).unwrap_or(Duration::MAX)
+/// Returns the syntax of `XREAD` or `XREADGROUP`, if it has the option `BLOCK`.
+fn stream_read(arguments: CommandArguments<'_>) -> Option<BlockingSyntax> {
+    let mut options = (1..).zip(arguments);
+    let mut timeout_at = None;
+    loop {
+        let (at, option) = options.next()?;
+        if option.eq_ignore_ascii_case(b"STREAMS") {
+            return Some(BlockingSyntax::StreamRead {
+                timeout_at: timeout_at?,
+                keys_at: at + 1,
+            });
         }
-        _ => Duration::MAX,
-    }
-}
 
-/// Classifies `XREAD` or `XREADGROUP`, which block only with the option `BLOCK`.
-fn classify_stream_read(arguments: CommandArguments<'_>, once: bool) -> CommandClass {
-    let mut options = arguments;
-    while let Some(option) = options.next()
-        && !option.eq_ignore_ascii_case(b"STREAMS")
-    {
         if option.eq_ignore_ascii_case(b"BLOCK") {
-            let time = blocking_time(options.next(), 0.001);
-            // A repeated `$` would mean a later end of the stream, and skip the entries in between.
-            return CommandClass::Blocking {
-                time,
-                once: once || options.any(|word| word == b"$"),
-            };
-        }
-        if option.eq_ignore_ascii_case(b"GROUP") {
+            timeout_at = Some(at + 1);
+        } else if option.eq_ignore_ascii_case(b"GROUP") {
             // Skip the names of the group and the consumer, which could look like options.
             options.nth(1);
         }
-    }
-
-    if once {
-        CommandClass::Once
-    } else {
-        CommandClass::Repeatable
     }
 }
 
@@ -267,17 +275,16 @@ mod tests {
 
     #[test]
     fn non_idempotent_commands_are_sent_once() {
-        for line in ["INCR a", "SET a b NX", "SET a b EX 5 get", "EXPIRE a 5 GT"] {
+        for line in [
+            "SADD a b",
+            "SET a b NX",
+            "SET a b EX 5 get",
+            "EXPIRE a 5 GT",
+        ] {
             assert_eq!(of(line), CommandClass::Once, "{line}");
         }
 
-        for line in [
-            "SET a b IFEQ c",
-            "SET a b EX 5 IFNE ex",
-            "SET a b LATER",
-            "SDIFFSTORE a b a",
-            "LMPOP 1 a LEFT",
-        ] {
+        for line in ["SET a b IFEQ c", "SET a b EX 5 IFNE ex", "SET a b LATER"] {
             assert_eq!(of(line), CommandClass::Once, "{line}");
         }
 
@@ -287,31 +294,11 @@ mod tests {
     }
 
     #[test]
-    fn a_blocking_command_has_its_time() {
-        let blocking = |millis, once| CommandClass::Blocking {
-            time: Duration::from_millis(millis),
-            once,
-        };
-        assert_eq!(of("BLPOP a b 1.5"), blocking(1_500, true));
-        assert_eq!(of("BZMPOP 2 1 a MIN"), blocking(2_000, true));
+    fn a_stream_read_without_the_option_does_not_block() {
         assert_eq!(
-            of("XREAD COUNT 9 block 250 STREAMS a 0"),
-            blocking(250, false)
+            of("XREADGROUP GROUP block 1 STREAMS a >"),
+            CommandClass::Once
         );
-
-        assert_eq!(
-            of("BRPOP a 0"),
-            CommandClass::Blocking {
-                time: Duration::MAX,
-                once: true
-            }
-        );
-        assert_eq!(
-            of("XREADGROUP GROUP streams block BLOCK 500 STREAMS a >"),
-            blocking(500, true)
-        );
-        assert_eq!(of("XREAD BLOCK 250 STREAMS a b 0 $"), blocking(250, true));
-        assert_eq!(of("SADD claimed job"), CommandClass::Once);
         assert_eq!(of("XREAD STREAMS block 0"), CommandClass::Repeatable);
     }
 
@@ -328,8 +315,9 @@ mod tests {
             assert!(matches!(of(line), CommandClass::Refused(_)), "{line}");
         }
 
-        assert_eq!(of("NOSUCH"), CommandClass::Once);
-        assert_eq!(of("AVERYLONGNAMETHATNOCOMMANDHAS"), CommandClass::Once);
+        for line in ["NOSUCH", "AVERYLONGNAMETHATNOCOMMANDHAS"] {
+            assert_eq!(of(line), CommandClass::Undecided(Query::Description));
+        }
         assert_eq!(
             classify(CommandArguments::of(b"*0\r\n")),
             CommandClass::Nothing

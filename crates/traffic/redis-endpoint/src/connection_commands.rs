@@ -13,6 +13,10 @@ const DATABASES: u8 = 16;
 /// The Redis version whose commands the endpoint knows.
 const VERSION: &str = "7.0.0";
 
+/// The libraries whose users recover from a closed connection, but not from an error reply. Celery
+/// and RQ exit on such a reply. A wrapper may append its own name.
+const LIBRARIES_THAT_NEED_A_CLOSE: [&[u8]; 2] = [b"redis-py", b"valkey-py"];
+
 /// Per-connection state of a client.
 #[derive(Debug, Default)]
 pub(crate) struct ClientSession {
@@ -24,6 +28,8 @@ pub(crate) struct ClientSession {
     name: Vec<u8>,
     /// Whether the client has sent `QUIT`.
     pub(crate) must_close: bool,
+    /// Whether the client has named one of [`LIBRARIES_THAT_NEED_A_CLOSE`].
+    pub(crate) closes_on_failure: bool,
 }
 
 impl ClientSession {
@@ -161,6 +167,12 @@ impl ClientSession {
             }
             (b"GETNAME", []) if self.name.is_empty() => self.protocol.null().to_vec(),
             (b"GETNAME", []) => bulk(&self.name),
+            (b"SETINFO", [attribute, library]) if attribute.eq_ignore_ascii_case(b"LIB-NAME") => {
+                self.closes_on_failure = LIBRARIES_THAT_NEED_A_CLOSE
+                    .iter()
+                    .any(|name| library.starts_with(name));
+                ok()
+            }
             (b"SETINFO", [_, _]) | (b"NO-EVICT" | b"NO-TOUCH", [_]) => ok(),
             (b"ID", []) => format!(":{}\r\n", self.id).into_bytes(),
             _ => b"-ERR twinsite: this CLIENT command is about a connection to the server, and \

@@ -13,7 +13,9 @@ use crate::commands::{CommandClass, LocalCommand, TransactionCommand};
 use crate::connection_commands::ClientSession;
 use crate::frame::{CommandArguments, Protocol, bulk};
 use crate::outbox::Outbox;
-use crate::queue::Request;
+use crate::queries::Query;
+use crate::refusals::is_temporary_refusal;
+use crate::request::{QueryReply, Request};
 use crate::server_connection::ServerConnection;
 use crate::server_connections::ServerConnections;
 use crate::subscriber::Subscriber;
@@ -35,6 +37,8 @@ pub(crate) struct Dispatcher {
     pub(crate) session: ClientSession,
     transaction: Option<Transaction>,
     subscriber: Option<Subscriber>,
+    /// The reply to the query for which the next command waits.
+    query_reply: Option<QueryReply>,
     /// Whether the client has sent a blocking command. The end of its input then ends its commands.
     pub(crate) has_sent_blocking_command: bool,
     /// The number of server losses when this client first sent a script that could not be kept.
@@ -64,6 +68,7 @@ impl Dispatcher {
             session,
             transaction: None,
             subscriber: None,
+            query_reply: None,
             has_sent_blocking_command: false,
             losses_at_unkept_script: None,
         }
@@ -82,14 +87,64 @@ impl Dispatcher {
             && self.session.protocol == Protocol::Resp2
     }
 
+    /// Returns the final class of a command, which may need a query to the server. The class stays
+    /// `Undecided` until the reply has arrived, and the caller must then ask again. If no server
+    /// answers, the command gets that error here, and becomes `Nothing`.
+    pub(crate) fn resolve(
+        &mut self,
+        message: &[u8],
+        class: CommandClass,
+        received_at: Instant,
+    ) -> CommandClass {
+        let CommandClass::Undecided(query) = class else {
+            return class;
+        };
+
+        // No command blocks within a transaction, and subscriber mode rejects them all.
+        if query == Query::Description && !self.forwards_directly() {
+            return CommandClass::Once;
+        }
+
+        let classifier = &self.servers.classifier;
+        let name = CommandArguments::of(message).next().unwrap_or_default();
+        let Some(pending) = self.query_reply.clone() else {
+            if let Some(remembered) = classifier.remembered(name) {
+                return remembered;
+            }
+
+            let reply = self.query_reply.insert(QueryReply::default());
+            let request = Request::query(
+                classifier.encode(query, name),
+                reply,
+                received_at,
+                &self.outbox,
+            );
+            self.server.forget_cached(message);
+            self.server.submit(request);
+            return class;
+        };
+        let Some(reply) = pending.get() else {
+            return class;
+        };
+
+        self.query_reply = None;
+        if is_temporary_refusal(reply) {
+            self.fail(reply);
+            return CommandClass::Nothing;
+        }
+        classifier.classify(query, name, reply)
+    }
+
     /// Whether a command must wait for all earlier replies. It may change the server connection,
     /// and later commands could then overtake earlier ones.
     pub(crate) fn must_wait(&self, class: CommandClass) -> bool {
         let changes_connection = match class {
+            CommandClass::Undecided(_) => return true,
             CommandClass::Local(LocalCommand::Hello | LocalCommand::Reset) => true,
             CommandClass::Local(LocalCommand::Select) => self.dedicated.is_some(),
             CommandClass::Transaction(TransactionCommand::Watch)
-            | CommandClass::Blocking { .. } => self.dedicated.is_none(),
+            | CommandClass::Unshared
+            | CommandClass::Blocking(_) => self.dedicated.is_none(),
             // A message must not be published before the same client's subscription has arrived.
             CommandClass::Publish => self
                 .subscriber
@@ -105,12 +160,17 @@ impl Dispatcher {
             .answer(self.outbox.reserve_places(1), answer, 1, false);
     }
 
-    /// Answers a command with an error, which also fails an open transaction.
+    /// Answers a command with the text of an error.
     pub(crate) fn reject(&mut self, error: &str) {
+        self.fail(format!("-ERR {error}\r\n").as_bytes());
+    }
+
+    /// Answers a command with an error reply, which also fails an open transaction.
+    fn fail(&mut self, reply: &[u8]) {
         if let Some(transaction) = &mut self.transaction {
             transaction.abort();
         }
-        self.answer(format!("-ERR {error}\r\n").as_bytes());
+        self.answer(reply);
     }
 
     /// Handles one command that is not part of a batch. A *batch* is a run of repeatable commands,
@@ -127,7 +187,7 @@ impl Dispatcher {
     pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
         use CommandClass::{
             Blocking, CallsScript, DefinesScript, Local, Nothing, Once, Publish, Refused,
-            Repeatable, Subscribe, Unsubscribe,
+            Repeatable, Subscribe, Undecided, Unshared, Unsubscribe,
         };
 
         let name = || printable_name(CommandArguments::of(&message).next().unwrap_or_default());
@@ -145,7 +205,11 @@ impl Dispatcher {
             }
             (CallsScript, _) => self.call_script(message, received_at),
             // Redis does not block within a transaction, so the command is an ordinary one.
-            (Blocking { .. }, Some(_)) => self.take(message, Once, received_at),
+            (Blocking(_), Some(_)) => self.take(message, Once, received_at),
+            (Unshared | Undecided(_), _) => {
+                self.dedicate();
+                self.take(message, Once, received_at);
+            }
             (Refused(why), _) => self.reject(&format!(
                 "twinsite: '{}' does not go through this endpoint: {why}",
                 name()
@@ -185,15 +249,13 @@ impl Dispatcher {
                 self.take_transaction(command, message, received_at);
             }
             (Local(command), None) => self.take_local(command, &message),
-            (Blocking { time, once }, None) => {
-                // The command may wait at the server for `time`. On the shared connection, it would
-                // block all other clients.
+            (Blocking(syntax), None) => {
+                // On the shared connection, the command would block all other clients.
                 self.dedicate();
                 self.has_sent_blocking_command = true;
                 self.server.submit(Request::blocking(
                     message,
-                    time,
-                    once,
+                    syntax,
                     received_at,
                     &self.outbox,
                 ));
@@ -252,6 +314,8 @@ impl Dispatcher {
         let before = (self.session.database, self.session.protocol);
         let answer = self.session.answer(command, CommandArguments::of(message));
         self.answer(&answer);
+        self.outbox
+            .set_closes_on_failure(self.session.closes_on_failure);
 
         let database = self.session.database;
         let protocol = self.session.protocol;

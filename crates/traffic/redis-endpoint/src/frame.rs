@@ -202,6 +202,14 @@ impl Scanner {
         Ok(Some(length))
     }
 
+    /// Splits `bytes` into messages, up to the first incomplete or invalid message.
+    pub(crate) fn messages(mut self, mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+        std::iter::from_fn(move || {
+            let length = self.scan(bytes).ok()??;
+            bytes.split_off(..length)
+        })
+    }
+
     /// Whether the scanner is at the start of a message.
     pub(crate) fn is_new(&self) -> bool {
         (self.at, self.value_bytes_left, self.elements_left) == (0, 0, 1)

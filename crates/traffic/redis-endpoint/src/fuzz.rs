@@ -1,8 +1,12 @@
 //! Fuzz tests: any input parses the same in pieces as whole. A forwarded command is encoded as
 //! Redis encodes it, so that a server reads the same command.
 
-use crate::commands::classify;
+use crate::blocking::{BlockingCommand, last_id};
+use crate::commands::{CommandClass, classify};
 use crate::frame::{CommandArguments, RespError, Scanner, command};
+use crate::handshake::ClientIdentity;
+use bytes::BytesMut;
+use std::time::Instant;
 
 /// Returns the ends of all messages, revealing `step` more bytes for each scan.
 fn ends(mut scanner: Scanner, bytes: &[u8], step: usize) -> (Vec<usize>, Result<(), RespError>) {
@@ -34,7 +38,13 @@ pub fn check_commands(bytes: &[u8], step: usize) {
         let words: Vec<_> = CommandArguments::of(message).collect();
         if !words.is_empty() {
             assert_eq!(command(words.iter().copied()), message);
-            classify(CommandArguments::of(message));
+            if let CommandClass::Blocking(syntax) = classify(CommandArguments::of(message)) {
+                let mut blocking = BlockingCommand::new(message, syntax);
+                let mut out = BytesMut::new();
+                blocking.encode(Instant::now(), &mut out);
+                assert!(out.ends_with(message));
+                blocking.encode(Instant::now(), &mut out);
+            }
         }
     }
 }
@@ -44,7 +54,10 @@ pub fn check_replies(bytes: &[u8], step: usize) {
     let whole = ends(Scanner::of_answers(), bytes, usize::MAX);
     assert_eq!(&whole.0, &ends(Scanner::of_answers(), bytes, step).0);
     for (begin, end) in [0].iter().chain(&whole.0).zip(&whole.0) {
-        crate::subscriber::parse(&bytes[*begin..*end]);
+        let reply = &bytes[*begin..*end];
+        crate::subscriber::parse(reply);
+        ClientIdentity::parse(reply);
+        last_id(reply);
     }
 }
 
@@ -55,7 +68,9 @@ mod tests {
     use twinsite_fuzz::{config, mutated};
 
     fn commands() -> Vec<Vec<u8>> {
-        let commands: [&[&[u8]]; 5] = [
+        let commands: [&[&[u8]]; 7] = [
+            &[b"BLPOP", b"jobs", b"1.5"],
+            &[b"XREAD", b"BLOCK", b"10", b"STREAMS", b"a", b"$"],
             &[b"SET", b"sess:a", b"{\"cookie\":{}}", b"EX", b"3600"],
             &[b"GET", b"sess:a"],
             &[b"EXPIRE", b"sess:a", b"3600"],
@@ -72,7 +87,9 @@ mod tests {
     }
 
     fn answers() -> Vec<Vec<u8>> {
-        let answers: [&[u8]; 9] = [
+        let answers: [&[u8]; 11] = [
+            b"=18\r\ntxt:id=5 addr=a:1\n\r\n",
+            b"*1\r\n*2\r\n$3\r\n7-1\r\n*0\r\n",
             b"%2\r\n+a\r\n,1.5\r\n_\r\n~1\r\n=5\r\ntxt:a\r\n",
             b"|1\r\n+a\r\n#t\r\n>1\r\n(1\r\n",
             b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\nb\r\n*2\r\n$4\r\npong\r\n$1\r\n7\r\n",

@@ -4,25 +4,69 @@
 //! `StoreDownReason` says why a server is unusable.
 
 use crate::frame::{Protocol, Scanner, command};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason};
 
-/// Authenticates, selects the protocol and the database, and checks that the server responds. With
-/// `must_be_primary`, it also checks that the server is a primary. Then it loads the scripts.
+/// A connection as its server knows it. A restarted server gives the same id to another client, so
+/// the address belongs to the identity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ClientIdentity {
+    id: String,
+    address: String,
+}
+
+impl ClientIdentity {
+    /// Parses a reply to `CLIENT INFO`.
+    pub(crate) fn parse(reply: &[u8]) -> Option<Self> {
+        let line = str::from_utf8(reply).ok()?.lines().nth(1)?;
+        // Version 3 of the protocol names the format first.
+        let fields = line.trim_start_matches("txt:").split(' ');
+        let field = |name| fields.clone().find_map(|field| field.strip_prefix(name));
+        Some(Self {
+            id: field("id=")?.to_owned(),
+            address: field("addr=")?.to_owned(),
+        })
+    }
+}
+
+/// The setup of a connection.
+#[derive(Default)]
+pub(crate) struct HandshakeOptions<'a> {
+    pub(crate) database: u8,
+    pub(crate) protocol: Protocol,
+    pub(crate) must_be_primary: bool,
+    /// The Lua scripts that clients have sent earlier. Redis does not replicate them, but clients
+    /// go on calling them by digest after a change of server.
+    pub(crate) scripts: &'a [Bytes],
+    /// A former connection that the server must close, with the commands that it has not executed.
+    pub(crate) kill: Option<&'a ClientIdentity>,
+}
+
+/// The result of a successful handshake.
+#[derive(Default)]
+pub(crate) struct Greeting {
+    /// `None` if the server is older than Redis 6.2, or if an ACL forbids `CLIENT INFO`.
+    pub(crate) identity: Option<ClientIdentity>,
+    /// Whether the server has confirmed that the former connection is closed.
+    pub(crate) has_killed: bool,
+}
+
+/// Authenticates, sets the connection up, and checks that the server responds.
 ///
-/// `scripts` are the Lua scripts that clients have sent earlier. Redis does not replicate them, but
-/// clients go on calling them by digest after a change of server.
-///
-/// The caller must set a timeout. The credentials are read anew for each handshake.
+/// The caller must set a timeout. Each handshake reads the credentials again.
 pub(crate) async fn handshake(
     stream: &mut RedisStream,
     server: &RedisServer,
-    database: u8,
-    protocol: Protocol,
-    must_be_primary: bool,
-    scripts: &[Bytes],
-) -> Result<(), StoreDownReason> {
+    options: HandshakeOptions<'_>,
+) -> Result<Greeting, StoreDownReason> {
+    let HandshakeOptions {
+        database,
+        protocol,
+        must_be_primary,
+        scripts,
+        kill,
+    } = options;
     let (username, password) = server.read_credentials().await?;
     let database_text = database.to_string();
 
@@ -44,6 +88,17 @@ pub(crate) async fn handshake(
     }
     // The name identifies this connection in the server's `CLIENT LIST`.
     commands.push(vec![b"CLIENT", b"SETNAME", b"twinsite-endpoint"]);
+    commands.push(vec![b"CLIENT", b"INFO"]);
+    if let Some(ClientIdentity { id, address }) = kill {
+        commands.push(vec![
+            b"CLIENT",
+            b"KILL",
+            b"ID",
+            id.as_bytes(),
+            b"ADDR",
+            address.as_bytes(),
+        ]);
+    }
     commands.push(vec![if must_be_primary { b"ROLE" } else { b"PING" }]);
     for script in scripts {
         commands.push(vec![b"SCRIPT", b"LOAD", script]);
@@ -63,6 +118,7 @@ pub(crate) async fn handshake(
     // Replies come in the order of the commands. The meaning of an error depends on its command.
     let mut input = BytesMut::new();
     let mut scanner = Scanner::of_answers();
+    let mut greeting = Greeting::default();
     for words in &commands {
         // `scan` returns the length of the first reply, or `None` while that reply is incomplete.
         let end = loop {
@@ -77,10 +133,16 @@ pub(crate) async fn handshake(
                 return Err(StoreDownReason::Closed);
             }
         };
-        check_reply(words[0], &input[..end])?;
-        input.advance(end);
+
+        let reply = input.split_to(end);
+        check_reply(words[0], &reply)?;
+        match words[..] {
+            [b"CLIENT", b"INFO"] => greeting.identity = ClientIdentity::parse(&reply),
+            [b"CLIENT", b"KILL", ..] => greeting.has_killed = reply.starts_with(b":"),
+            _ => {}
+        }
     }
-    Ok(())
+    Ok(greeting)
 }
 
 /// Fails if the reply to a command of the handshake shows that the server is unusable.
@@ -90,8 +152,9 @@ fn check_reply(command_name: &[u8], answer: &[u8]) -> Result<(), StoreDownReason
         return match (command_name, code) {
             (b"AUTH", _) | (_, b"NOAUTH" | b"WRONGPASS") => Err(StoreDownReason::Authentication),
             (_, b"LOADING") => Err(StoreDownReason::Loading),
-            // `CLIENT` fails on servers before 2.6.9, and for users without permission to set a
-            // name. The client that sent an invalid script has got the same error.
+            (_, b"BUSY") => Err(StoreDownReason::Refusing),
+            // `CLIENT` fails on old servers, and for users without the permission. The client that
+            // sent an invalid script has got the same error.
             (b"CLIENT" | b"SCRIPT", _) => Ok(()),
             _ => Err(StoreDownReason::Refusing),
         };

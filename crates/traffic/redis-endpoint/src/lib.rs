@@ -1,10 +1,12 @@
 #![doc = include_str!("../OVERVIEW.md")]
 
+mod blocking;
 mod client;
 mod commands;
 mod connection_commands;
 mod counts;
 mod dispatch;
+mod exchange;
 mod frame;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -12,7 +14,10 @@ mod handshake;
 mod listener;
 mod options;
 mod outbox;
+mod queries;
 mod queue;
+mod refusals;
+mod request;
 mod route;
 mod scripts;
 mod server_connection;
@@ -29,6 +34,7 @@ pub use route::{Permit, Route};
 
 use frame::Protocol;
 use futures_util::future::LocalBoxFuture;
+use queries::ServerClassifier;
 use server_connections::ServerConnections;
 use stale_cache::StaleCache;
 use std::cell::{Cell, RefCell};
@@ -36,9 +42,13 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
+use twinsite_model::ClusterName;
+use twinsite_rooms::room_store_key;
 
 /// Maximum concurrent clients. Further ones get an error and are closed, as in Redis.
 const CLIENTS_MAX: u32 = 10_000;
+/// Polling interval while outstanding replies delay a change of primary.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A single-threaded endpoint, which must live in a [`tokio::runtime::LocalRuntime`]. Clones share
 /// it.
@@ -47,7 +57,12 @@ pub struct RedisEndpoint(Rc<ServerConnections>);
 
 impl RedisEndpoint {
     /// Starts the endpoint and connects along the route, without waiting for the first client.
-    pub fn start(route: watch::Receiver<Route>, options: RedisEndpointOptions) -> Self {
+    /// Clients cannot flush the room store of `cluster`.
+    pub fn start(
+        cluster: &ClusterName,
+        route: watch::Receiver<Route>,
+        options: RedisEndpointOptions,
+    ) -> Self {
         let servers = ServerConnections {
             options: Cell::new(options),
             route,
@@ -56,6 +71,7 @@ impl RedisEndpoint {
             caches: RefCell::default(),
             counters: Rc::default(),
             scripts: Rc::default(),
+            classifier: ServerClassifier::new(room_store_key(cluster)),
             clients: Cell::new(0),
             next_id: Cell::new(1),
         };
@@ -81,6 +97,25 @@ impl RedisEndpoint {
                 (Some(cache), Some(lifetime)) => cache.set_lifetime(lifetime),
                 (cache, _) => *cache = serve_stale.map(StaleCache::new),
             }
+        }
+    }
+
+    /// Completes when the revoked server owes no reply, or when the route names a server again.
+    ///
+    /// Blocked commands do not count. The server ends them when it becomes a replica, and they
+    /// simply go on if it stays the primary.
+    pub async fn drained(&self) {
+        let is_revoked = || matches!(*self.0.route.borrow(), Route::Nowhere { .. });
+        let is_drained = || {
+            let connections = self.0.all.borrow();
+            connections
+                .iter()
+                .filter_map(Weak::upgrade)
+                .all(|connection| connection.is_drained())
+        };
+
+        while is_revoked() && !is_drained() {
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 

@@ -6,9 +6,11 @@ use twinsite_model::BootTime;
 /// Settings of an endpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct RedisEndpointOptions {
-    /// Command timeout. A command that exceeds it gets a retryable error.
+    /// Command timeout: the longest wait for a server, and the longest silence of a server that
+    /// owes a reply.
     pub timeout: Duration,
-    /// Time that a server may owe a reply before the connection is replaced.
+    /// Silence after which a server gets no further commands until it replies. It also limits a
+    /// handshake.
     pub response_timeout: Duration,
     /// Maximum bytes of waiting commands per database.
     pub waiting_bytes_max: usize,

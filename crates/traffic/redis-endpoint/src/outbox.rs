@@ -46,6 +46,10 @@ struct Inner {
     awaits_replies: bool,
     /// Whether the client has disconnected.
     has_left: bool,
+    /// Whether the client's library needs a closed connection to recover from a server's failure.
+    closes_on_failure: bool,
+    /// Whether the connection was closed for that reason.
+    is_aborted: bool,
 }
 
 impl Inner {
@@ -71,6 +75,7 @@ impl Inner {
         let task = self.task.take();
         *self = Self {
             has_left: true,
+            is_aborted: self.is_aborted,
             ..Self::default()
         };
         if let Some(task) = task {
@@ -227,12 +232,30 @@ impl Outbox {
         }
     }
 
+    pub(crate) fn set_closes_on_failure(&self, closes_on_failure: bool) {
+        self.0.borrow_mut().closes_on_failure = closes_on_failure;
+    }
+
+    pub(crate) fn closes_on_failure(&self) -> bool {
+        self.0.borrow().closes_on_failure
+    }
+
+    /// Fails all unanswered commands by closing the connection.
+    pub(crate) fn abort(&self) {
+        let mut inner = self.0.borrow_mut();
+        inner.flush();
+        inner.is_aborted = true;
+        inner.disconnect();
+    }
+
+    #[inline]
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.0.borrow().is_aborted
+    }
+
     /// Marks the client as disconnected. Later replies are discarded.
     pub(crate) fn close(&self) {
-        *self.0.borrow_mut() = Inner {
-            has_left: true,
-            ..Inner::default()
-        };
+        self.0.borrow_mut().disconnect();
     }
 }
 

@@ -4,13 +4,13 @@
 //! of them, the *awaited* request. A client's *outbox* writes the replies to that client.
 //!
 //! The *endpoint* is this proxy between a host's Redis clients and the current server. A *refusal*
-//! is a temporary error from the server, such as `READONLY` or `LOADING`. The endpoint then drops
-//! the connection, and retries.
+//! is a temporary error from the server, such as `READONLY` or `LOADING`.
 
-use crate::frame::{Protocol, Scanner};
-use crate::outbox::Outbox;
-use bytes::{Buf, Bytes, BytesMut};
-use std::collections::VecDeque;
+use crate::blocking::BlockingCommand;
+use crate::frame::Scanner;
+use crate::request::{Outcome, Request};
+use bytes::{Bytes, BytesMut};
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -19,176 +19,6 @@ use std::time::{Duration, Instant};
 const WAITING_MAX: usize = 200_000;
 /// Bytes collected for one write.
 const WRITE_BYTES: usize = 256 * 1024;
-
-/// One command, or a batch of repeatable commands that arrived together and are forwarded together.
-pub(crate) struct Request {
-    pub(crate) message: Bytes,
-    /// Number of unanswered commands.
-    pub(crate) commands: usize,
-    /// Number of leading commands that are already answered.
-    answered: usize,
-    /// Whether the command must not be sent twice, because it is not known to be idempotent.
-    pub(crate) once: bool,
-    kind: RequestKind,
-    pub(crate) received_at: Instant,
-    /// The client's outbox and the sequence number of the next reply; `None` after the request has
-    /// timed out.
-    reply_to: Option<(Rc<Outbox>, u64)>,
-}
-
-/// Requests that need special handling.
-#[derive(Clone, Copy)]
-enum RequestKind {
-    Plain,
-    /// A published message. If it cannot be delivered, the reply is that no subscriber received it.
-    /// Socket.IO's adapter ignores the reply, so an error would end its process.
-    Publish,
-    /// A command that may wait at the server for this long.
-    Blocking(Duration),
-    /// A block from `MULTI` to `EXEC`. The client gets only the last reply.
-    Transaction {
-        /// Number of earlier replies, and how many of them have arrived.
-        hidden: u32,
-        skipped: u32,
-        /// The client's protocol if keys are watched. A lost connection then counts as a conflict.
-        watch: Option<Protocol>,
-    },
-}
-
-impl Request {
-    /// Creates a request and reserves its places in the client's outbox.
-    pub(crate) fn new(
-        message: Bytes,
-        commands: usize,
-        once: bool,
-        received_at: Instant,
-        outbox: &Rc<Outbox>,
-    ) -> Self {
-        let reply_to = Some((Rc::clone(outbox), outbox.reserve_places(commands)));
-        Self {
-            message,
-            commands,
-            answered: 0,
-            once,
-            kind: RequestKind::Plain,
-            received_at,
-            reply_to,
-        }
-    }
-
-    pub(crate) fn publish(message: Bytes, received_at: Instant, outbox: &Rc<Outbox>) -> Self {
-        Self {
-            kind: RequestKind::Publish,
-            ..Self::new(message, 1, true, received_at, outbox)
-        }
-    }
-
-    pub(crate) fn blocking(
-        message: Bytes,
-        time: Duration,
-        once: bool,
-        received_at: Instant,
-        outbox: &Rc<Outbox>,
-    ) -> Self {
-        Self {
-            kind: RequestKind::Blocking(time),
-            ..Self::new(message, 1, once, received_at, outbox)
-        }
-    }
-
-    pub(crate) fn transaction(
-        block: Bytes,
-        hidden: u32,
-        watch: Option<Protocol>,
-        received_at: Instant,
-        outbox: &Rc<Outbox>,
-    ) -> Self {
-        Self {
-            kind: RequestKind::Transaction {
-                hidden,
-                skipped: 0,
-                watch,
-            },
-            ..Self::new(block, 1, true, received_at, outbox)
-        }
-    }
-
-    /// Creates a command of the endpoint itself, whose reply is discarded.
-    pub(crate) const fn without_reply(message: Bytes, received_at: Instant) -> Self {
-        Self {
-            message,
-            commands: 1,
-            answered: 0,
-            once: false,
-            kind: RequestKind::Plain,
-            received_at,
-            reply_to: None,
-        }
-    }
-
-    /// Whether the message is exactly one command.
-    pub(crate) const fn is_single(&self) -> bool {
-        self.commands + self.answered == 1 && !matches!(self.kind, RequestKind::Transaction { .. })
-    }
-
-    /// Whether this is a transaction whose `MULTI` is unanswered. If the server refuses `MULTI`, it
-    /// may still execute the following commands one by one.
-    const fn awaits_reply_to_multi(&self) -> bool {
-        matches!(self.kind, RequestKind::Transaction { skipped: 0, .. })
-    }
-
-    /// Returns the reply to each command when no server has answered.
-    const fn failure<'a>(&self, error: &'a [u8]) -> &'a [u8] {
-        if matches!(self.kind, RequestKind::Publish) {
-            b":0\r\n"
-        } else {
-            error
-        }
-    }
-
-    /// Ends a request that no server has answered.
-    pub(crate) fn fail(self, error: &[u8]) {
-        let reply = self.failure(error);
-        self.answer(reply);
-    }
-
-    /// Delivers the replies to the next commands. `more` means that further replies of the same
-    /// batch follow.
-    fn answer_some(&mut self, answers: &[u8], commands: usize, more: bool) {
-        self.commands -= commands;
-        self.answered += commands;
-        if let Some((outbox, number)) = &mut self.reply_to {
-            outbox.answer(*number, answers, commands, more || self.commands > 0);
-            *number += commands as u64;
-        }
-    }
-
-    /// Whether both requests came from one read of the same client.
-    fn is_same_read(&self, other: &Self) -> bool {
-        let clients = self.reply_to.as_ref().zip(other.reply_to.as_ref());
-        self.received_at == other.received_at
-            && clients.is_some_and(|((one, _), (other, _))| Rc::ptr_eq(one, other))
-    }
-
-    /// Gives every unanswered command the same reply.
-    pub(crate) fn answer(mut self, answer: &[u8]) {
-        self.answer_some(&answer.repeat(self.commands), self.commands, false);
-    }
-
-    /// Returns the unanswered remainder, for resending.
-    fn rest(mut self) -> Self {
-        if let RequestKind::Transaction { skipped, .. } = &mut self.kind {
-            *skipped = 0;
-        }
-        let mut scanner = Scanner::of_commands();
-        for _ in 0..std::mem::take(&mut self.answered) {
-            if let Ok(Some(end)) = scanner.scan(&self.message) {
-                self.message.advance(end);
-            }
-        }
-        self
-    }
-}
 
 /// The commands of all clients for one database, in order of arrival.
 #[derive(Default)]
@@ -227,13 +57,26 @@ impl Queue {
         }
     }
 
-    /// Appends unsent requests to `out`, until it holds `WRITE_BYTES` bytes.
+    /// Appends unsent requests to `out`, until it holds `WRITE_BYTES` bytes. A blocking command
+    /// travels alone, so that it can continue at another server without changing the order.
     pub(crate) fn gather(&mut self, out: &mut BytesMut) {
-        while out.len() < WRITE_BYTES {
-            let Some(request) = self.requests.get(self.sent) else {
+        while out.len() < WRITE_BYTES && !self.is_blocked() {
+            let Some(request) = self.requests.get_mut(self.sent) else {
                 return;
             };
-            out.extend_from_slice(&request.message);
+            if self.sent > 0 && request.as_blocking().is_some() {
+                return;
+            }
+
+            // The client takes its commands for failed, and may have repeated them already.
+            let is_abandoned =
+                |request: &Request| request.client().is_some_and(|client| client.is_aborted());
+            if is_abandoned(request) {
+                self.take_unsent(is_abandoned);
+                continue;
+            }
+
+            request.encode(out);
             self.sent += 1;
         }
     }
@@ -288,24 +131,13 @@ impl Queue {
         }
 
         // Commands that a client sent together get their replies in one write: `more` makes the
-        // outbox hold these replies back. That must not happen before a blocking command, whose
-        // reply may take very long.
-        let follows = |next: &Request| {
-            next.is_same_read(&self.requests[0]) && !matches!(next.kind, RequestKind::Blocking(_))
-        };
-        let more = self.requests.get(1).is_some_and(follows);
+        // outbox hold these replies back.
+        let more = self.sent > 1 && self.requests[1].is_same_read(&self.requests[0]);
         let Some(request) = self.requests.front_mut() else {
             return;
         };
 
-        // The client got its replies to `MULTI` and the queued commands from the endpoint. So the
-        // server's `hidden` replies to them are dropped, and only that to `EXEC` is delivered.
-        if let RequestKind::Transaction {
-            hidden, skipped, ..
-        } = &mut request.kind
-            && skipped < hidden
-        {
-            *skipped += 1;
+        if request.takes_hidden_reply(answers) {
             return;
         }
 
@@ -318,62 +150,85 @@ impl Queue {
         }
     }
 
-    /// Requeues the sent requests after a lost connection. `refused` means that the server has
-    /// refused the oldest unanswered command, and so has not executed it.
-    ///
-    /// Returns the requests that may have run and must not run twice, oldest first. The caller must
-    /// fail them. The remaining transactions that watch keys end here as conflicts.
-    pub(crate) fn requeue_after_disconnect(&mut self, refused: bool) -> Vec<Request> {
+    /// Removes the sent requests, oldest first.
+    fn take_sent(&mut self) -> Vec<Request> {
         // The outbox may hold replies back for the rest of their batch, which is now delayed.
-        if let Some((outbox, _)) = self
-            .requests
-            .front()
-            .and_then(|request| request.reply_to.as_ref())
-        {
+        if let Some(outbox) = self.awaited().and_then(Request::client) {
             outbox.flush();
         }
 
-        let in_flight = std::mem::take(&mut self.sent);
-        let sent_requests: Vec<_> = self.requests.drain(..in_flight).collect();
-        let mut unrepeatable = Vec::new();
+        let sent = std::mem::take(&mut self.sent);
+        self.requests.drain(..sent).collect()
+    }
 
-        // The newest comes first, so that `push_front` restores the order.
-        for (index, request) in sent_requests.into_iter().enumerate().rev() {
-            if request.reply_to.is_none() {
-                continue; // timed out, or the endpoint's own command: no client waits for it
+    /// Removes the unsent requests that `is_taken` selects, oldest first.
+    pub(crate) fn take_unsent(&mut self, is_taken: impl Fn(&Request) -> bool) -> Vec<Request> {
+        let unsent = self.requests.split_off(self.sent);
+        let (taken, kept): (Vec<_>, Vec<_>) = unsent.into_iter().partition(is_taken);
+        self.requests.extend(kept);
+        self.recount();
+        taken
+    }
+
+    /// Requeues the sent requests after a lost connection, as far as `may_repeat` allows. Returns
+    /// the others, oldest first. The caller must fail them.
+    ///
+    /// Redis forgets `WATCH` with the connection, so a key may change unnoticed. The unsent
+    /// transactions that watch keys therefore end as conflicts, which clients retry.
+    pub(crate) fn requeue_after_disconnect(
+        &mut self,
+        may_repeat: impl Fn(&Request) -> bool,
+    ) -> Vec<Request> {
+        let mut sent = self.take_sent();
+        sent.retain(|request| request.client().is_some());
+        let (repeated, failed): (Vec<_>, Vec<_>) = sent.into_iter().partition(may_repeat);
+        for mut request in repeated.into_iter().rev() {
+            request.may_have_run = true;
+            self.requests.push_front(request.rest());
+        }
+
+        for request in self.take_unsent(|request| request.conflict_reply().is_some()) {
+            let conflict = request.conflict_reply().unwrap_or_default();
+            request.answer(conflict);
+        }
+        failed
+    }
+
+    /// Requeues the sent requests that had no effect, according to their `replies`. Returns the
+    /// others, which the caller must finish. Returns `None` while replies are missing.
+    ///
+    /// A refused command must not run after a later write of its client. Such a client gets the
+    /// refusal, as from a direct connection. A published message is no write.
+    pub(crate) fn requeue_refused<'r>(
+        &mut self,
+        replies: &'r [u8],
+    ) -> Option<Vec<(Request, Outcome<'r>)>> {
+        let mut replies = Scanner::of_answers().messages(replies);
+        let sent = self.requests.range(..self.sent);
+        let outcomes: Vec<_> = sent
+            .map(|request| request.outcome(&mut replies))
+            .collect::<Option<_>>()?;
+
+        let mut later_writers = BTreeSet::new();
+        let mut finished = Vec::new();
+        for (request, outcome) in self.take_sent().into_iter().zip(outcomes).rev() {
+            let Some(client) = request.client().map(Rc::as_ptr) else {
+                continue;
+            };
+            if outcome.had_effect && !request.is_publish() {
+                later_writers.insert(client);
             }
 
-            // Replies come in order, so a refusal concerns the oldest request.
-            let was_refused = refused && index == 0;
-            let may_have_run = !was_refused || request.awaits_reply_to_multi();
-            if request.once && may_have_run {
-                unrepeatable.push(request);
+            if outcome.had_effect || later_writers.contains(&client) {
+                finished.push((request, outcome));
             } else {
                 self.requests.push_front(request.rest());
             }
         }
 
-        self.fail_watched_transactions();
         self.recount();
-        unrepeatable.reverse();
-        unrepeatable
-    }
-
-    /// Ends each waiting transaction that watches keys with the null reply of a conflict, so that
-    /// its client can retry. Redis forgets `WATCH` with the connection, so a key may change
-    /// unnoticed.
-    fn fail_watched_transactions(&mut self) {
-        for request in std::mem::take(&mut self.requests) {
-            match request.kind {
-                RequestKind::Transaction {
-                    watch: Some(protocol),
-                    ..
-                } => {
-                    request.answer(protocol.null_array());
-                }
-                _ => self.requests.push_back(request),
-            }
-        }
+        finished.reverse();
+        Some(finished)
     }
 
     fn recount(&mut self) {
@@ -385,87 +240,71 @@ impl Queue {
         self.commands = self.requests.iter().map(|request| request.commands).sum();
     }
 
-    /// Removes the unsent requests that `answer` can serve, and returns them with their replies.
-    pub(crate) fn take_answerable(
-        &mut self,
-        answer: impl Fn(&[u8]) -> Option<Bytes>,
-    ) -> Vec<(Request, Bytes)> {
-        let mut answered = Vec::new();
-        for request in self.requests.split_off(self.sent) {
+    /// Answers the single commands that `answer` can serve, and returns their number.
+    pub(crate) fn answer_early(&mut self, answer: impl Fn(&[u8]) -> Option<Bytes>) -> usize {
+        let mut answered = 0;
+        for request in &mut self.requests {
             if request.is_single()
+                && request.client().is_some()
                 && let Some(answer) = answer(&request.message)
             {
-                answered.push((request, answer));
-            } else {
-                self.requests.push_back(request);
+                request.answer_early(&answer);
+                answered += 1;
             }
         }
-        self.recount();
+
+        self.take_unsent(|request| {
+            request.client().is_none() && answer(&request.message).is_some()
+        });
         answered
     }
 
-    /// Returns for how long the awaited command may block, if it is a blocking one.
+    /// Whether the awaited command is a blocking command.
+    #[inline]
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.awaited().and_then(Request::as_blocking).is_some()
+    }
+
+    /// Returns for how long the awaited command may block, if it is a blocking command.
     pub(crate) fn blocking_time(&self) -> Option<Duration> {
-        if let RequestKind::Blocking(time) = self.awaited()?.kind {
-            Some(time)
-        } else {
-            None
+        self.awaited()?
+            .as_blocking()
+            .map(BlockingCommand::longest_wait)
+    }
+
+    /// The time at or behind a blocking command counts for no timeout.
+    #[inline]
+    pub(crate) fn restart_timeouts_if_blocked(&mut self) {
+        if self.is_blocked() {
+            let now = Instant::now();
+            for request in &mut self.requests {
+                request.received_at = now;
+            }
         }
     }
 
-    /// Returns whether a blocking command is awaited. The time behind it then counts for no
-    /// timeout.
-    pub(crate) fn restart_timeouts_if_blocked(&mut self) -> bool {
-        if self.blocking_time().is_none() {
-            return false;
-        }
-
-        let now = Instant::now();
-        for request in &mut self.requests {
-            request.received_at = now;
-        }
-        true
-    }
-
-    /// Returns the arrival time of the oldest command whose timeout runs.
-    pub(crate) fn oldest(&self) -> Option<Instant> {
-        if self.blocking_time().is_some() {
+    /// Returns the arrival time of the oldest unsent command, if its timeout runs.
+    pub(crate) fn oldest_unsent(&self) -> Option<Instant> {
+        if self.is_blocked() {
             return None;
         }
-
-        let waiting = self
-            .requests
-            .iter()
-            .find(|request| request.reply_to.is_some());
-        waiting.map(|request| request.received_at)
+        self.requests
+            .get(self.sent)
+            .map(|request| request.received_at)
     }
 
-    /// Sends `answer` to all commands that have waited for `timeout`. Returns their number.
-    pub(crate) fn expire(&mut self, timeout: Duration, answer: &[u8]) -> usize {
-        let mut expired = 0;
-        let mut overdue_requests = 0;
-        for request in &mut self.requests {
-            if request.received_at.elapsed() < timeout {
-                break;
-            }
-
-            overdue_requests += 1;
-            if let Some((outbox, number)) = request.reply_to.take() {
-                outbox.answer(
-                    number,
-                    &request.failure(answer).repeat(request.commands),
-                    request.commands,
-                    false,
-                );
-                expired += request.commands;
-            }
-        }
-
-        // Sent requests stay queued, because their replies will still arrive. Unsent ones are
-        // removed.
-        if overdue_requests > self.sent {
-            self.requests.drain(self.sent..overdue_requests);
-            self.recount();
+    /// Removes the unsent requests that have waited for `timeout`. A sent request can only time out
+    /// with its connection, because it could otherwise take effect after its failure.
+    pub(crate) fn take_expired(&mut self, timeout: Duration) -> Vec<Request> {
+        let mut expired = Vec::new();
+        while self
+            .oldest_unsent()
+            .is_some_and(|received_at| received_at.elapsed() >= timeout)
+            && let Some(request) = self.requests.remove(self.sent)
+        {
+            self.commands -= request.commands;
+            self.bytes -= request.message.len();
+            expired.push(request);
         }
         expired
     }
@@ -511,7 +350,8 @@ mod tests {
         assert_eq!(queue.awaited().unwrap().message, "a");
 
         queue.answered(b"+1", 1);
-        assert_eq!(texts(&queue.requeue_after_disconnect(false)), [b"b"]);
+        let failed = queue.requeue_after_disconnect(|request| !request.once);
+        assert_eq!(texts(&failed), [b"b"]);
         assert_eq!(
             gathered(&mut queue),
             "cd",
@@ -521,24 +361,51 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_command_is_resent() {
-        let mut queue = queue(&[("a", true), ("b", true)]);
+    fn a_refused_command_is_resent_unless_a_later_write_of_its_client_has_run() {
+        const INCR: &str = "*1\r\n$4\r\nINCR\r\n";
+        const DECR: &str = "*1\r\n$4\r\nDECR\r\n";
+        const GET: &str = "*1\r\n$3\r\nGET\r\n";
+
+        let mut queue = Queue::default();
+        let clients = [Rc::default(), Rc::default()];
+        for (client, message) in [(0, INCR), (1, DECR), (0, INCR), (0, GET), (1, DECR)] {
+            let request = Request::new(message.into(), 1, true, Instant::now(), &clients[client]);
+            assert!(queue.push(request, 1_000).is_ok());
+        }
         gathered(&mut queue);
-        assert_eq!(texts(&queue.requeue_after_disconnect(true)), [b"b"]);
-        assert_eq!(gathered(&mut queue), "a");
+
+        let replies = b"-NOREPLICAS\r\n-NOREPLICAS\r\n-NOREPLICAS\r\n$-1\r\n:-1\r\n";
+        assert!(
+            queue
+                .requeue_refused(&replies[..replies.len() - 1])
+                .is_none()
+        );
+        for (request, outcome) in queue.requeue_refused(replies).unwrap() {
+            request.finish(&outcome);
+        }
+
+        assert_eq!(gathered(&mut queue), [INCR, INCR, GET].concat());
+        assert_eq!(clients.map(|client| client.unanswered_commands()), [3, 0]);
     }
 
     #[test]
-    fn an_expired_command_fails_but_its_reply_is_still_awaited() {
+    fn only_unsent_commands_expire() {
         let mut queue = queue(&[("a", false), ("b", false)]);
         gathered(&mut queue);
         assert!(queue.push(request("c", false), 1_000).is_ok());
-        assert_eq!(queue.expire(Duration::from_secs(60), b"-late"), 0);
-        assert_eq!(queue.expire(Duration::ZERO, b"-late"), 3);
-        assert_eq!((queue.len(), queue.oldest()), (2, None));
-        queue.answered(b"+1", 1);
-        assert_eq!(queue.requeue_after_disconnect(false).len(), 0);
-        assert_eq!((queue.len(), queue.bytes), (0, 0));
+        assert!(queue.take_expired(Duration::from_secs(60)).is_empty());
+        assert_eq!(texts(&queue.take_expired(Duration::ZERO)), [b"c"]);
+        assert_eq!(
+            (queue.len(), queue.bytes, queue.oldest_unsent()),
+            (2, 2, None)
+        );
+    }
+
+    #[test]
+    fn the_commands_of_an_aborted_client_are_never_sent() {
+        let mut queue = queue(&[("a", false), ("b", false), ("c", false)]);
+        queue.requests[1].client().unwrap().abort();
+        assert_eq!(gathered(&mut queue), "ac");
     }
 
     #[test]
@@ -555,10 +422,9 @@ mod tests {
             (queue.len(), queue.in_flight(), outbox.unanswered_commands()),
             (1, 1, 1)
         );
-        assert!(queue.requeue_after_disconnect(false).is_empty());
+        assert!(queue.requeue_after_disconnect(|_| true).is_empty());
         assert_eq!(gathered(&mut queue), "*1\r\n$1\r\nc\r\n");
         assert_eq!(queue.bytes, 11);
-        assert_eq!(queue.expire(Duration::ZERO, b"-late"), 1);
 
         queue.answered(b"+3", 1);
         assert_eq!(
@@ -568,7 +434,7 @@ mod tests {
                 outbox.unanswered_commands(),
                 outbox.unwritten_bytes()
             ),
-            (0, 0, 0, "+1+2-late".len())
+            (0, 0, 0, "+1+2+3".len())
         );
     }
 

@@ -2,8 +2,12 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 use twinsite_model::{BootTime, Token};
 use twinsite_rooms::RedisServer;
+
+/// Sending stops this long before a permit expires, so that the last replies arrive in time.
+const REPLY_MARGIN: Duration = Duration::from_millis(100);
 
 /// The current destination of commands.
 #[derive(Clone)]
@@ -22,9 +26,9 @@ pub enum Route {
     },
 }
 
-/// The right to use a server as the primary. A reply that arrives after the permit expires is
-/// discarded, because another server may be primary by then. The expiry is checked on the reply,
-/// not just on sending, so that a process that stalls in between stays safe.
+/// The right to use a server as the primary. After its expiry, another server may be primary. The
+/// expiry is checked on the reply, not just on sending, so that a process that stalls in between
+/// stays safe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permit {
     /// Token of the committed choice of primary.
@@ -60,13 +64,122 @@ impl Route {
         }
     }
 
-    /// Whether a reply received over `used` is valid now.
-    pub(crate) fn permits(&self, used: &Self, clock: fn() -> BootTime) -> bool {
-        let until = match self {
-            Self::To { under, .. } => under.map(|permit| permit.until),
+    const fn permit(&self) -> Option<Permit> {
+        match self {
+            Self::To { under, .. } => *under,
             Self::Nowhere { .. } => None,
+        }
+    }
+
+    /// Returns the server, unless the permit has expired.
+    pub(crate) fn usable_server(&self, now: BootTime) -> Option<&RedisServer> {
+        let Self::To { server, under } = self else {
+            return None;
         };
-        self.is_same_target(used) && until.is_none_or(|until| clock() < until)
+        under
+            .is_none_or(|permit| now < permit.until)
+            .then_some(server)
+    }
+
+    /// Whether the handshake must check the server's role: under a permit, or if Sentinels named
+    /// the server.
+    pub(crate) fn needs_primary(&self) -> bool {
+        matches!(self, Self::To { server, under } if under.is_some() || server.must_be_primary)
+    }
+
+    /// Whether the cluster has appointed the server of `former` again, with no primary in between.
+    fn reappoints(&self, former: &Self) -> bool {
+        let (
+            Self::To {
+                server,
+                under: Some(permit),
+            },
+            Self::To {
+                server: former_server,
+                under: Some(former_permit),
+            },
+        ) = (self, former)
+        else {
+            return false;
+        };
+
+        let last = former_permit.token;
+        let is_next = permit.token == Token::new(last.generation.0, last.epoch.0 + 1);
+        is_next && server.to_string() == former_server.to_string()
+    }
+}
+
+/// How the current route relates to the server of an open connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RouteStatus {
+    /// The route names this server.
+    Current,
+    /// The route names no server. `was_permitted` means that the revocation arrived under a valid
+    /// permit.
+    Revoked { was_permitted: bool },
+    /// The route has named another server since this time.
+    Replaced { at: BootTime },
+}
+
+/// The right of an open connection to send commands and to accept replies.
+pub(crate) struct ConnectedRoute {
+    /// The latest route to the connection's server.
+    latest: Route,
+    status: RouteStatus,
+    /// [`REPLY_MARGIN`], or less for a short permit.
+    reply_margin: Duration,
+}
+
+impl ConnectedRoute {
+    pub(crate) fn new(to: &Route, now: BootTime) -> Self {
+        let validity = to.permit().map(|permit| permit.until.since(now));
+        Self {
+            latest: to.clone(),
+            status: RouteStatus::Current,
+            reply_margin: REPLY_MARGIN.min(validity.unwrap_or_default() / 4),
+        }
+    }
+
+    pub(crate) const fn status(&self) -> RouteStatus {
+        self.status
+    }
+
+    /// Takes a change of the endpoint's route into account.
+    pub(crate) fn follow(&mut self, route: &Route, now: BootTime) {
+        let names_this_server =
+            route.is_same_target(&self.latest) || route.reappoints(&self.latest);
+        match (self.status, route) {
+            (RouteStatus::Replaced { .. }, _)
+            | (RouteStatus::Revoked { .. }, Route::Nowhere { .. }) => {}
+            (RouteStatus::Current, Route::Nowhere { .. }) => {
+                let was_permitted = self.latest.usable_server(now).is_some();
+                self.status = RouteStatus::Revoked { was_permitted };
+            }
+            _ if names_this_server => *self = Self::new(route, now),
+            _ => self.status = RouteStatus::Replaced { at: now },
+        }
+    }
+
+    pub(crate) fn may_send(&self, clock: fn() -> BootTime) -> bool {
+        let has_time = |permit: Permit| clock() + self.reply_margin < permit.until;
+        self.status == RouteStatus::Current && self.latest.permit().is_none_or(has_time)
+    }
+
+    /// Whether replies may go to their clients now.
+    ///
+    /// An endpoint that learned of the revocation in time was neither isolated nor stalled. It
+    /// accepts replies until the next primary is named, so that a planned change outlasts a slow
+    /// command. All those commands were sent under the permit. A hand-over carries them to the next
+    /// primary, and after a failure they belong to the reported loss.
+    pub(crate) fn accepts_replies(&self, clock: fn() -> BootTime) -> bool {
+        let Some(permit) = self.latest.permit() else {
+            return true;
+        };
+        match self.status {
+            RouteStatus::Current => clock() < permit.until,
+            RouteStatus::Revoked { was_permitted } => was_permitted,
+            RouteStatus::Replaced { .. } => false,
+        }
     }
 }
 
@@ -83,5 +196,64 @@ impl fmt::Display for Route {
                 under: Some(permit),
             } => write!(f, "{server} (token {})", permit.token),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(millis: u64) -> BootTime {
+        BootTime(Duration::from_millis(millis))
+    }
+
+    fn to(host: &str, epoch: u64, until: u64) -> Route {
+        let server = RedisServer::new(&format!("redis://{host}"), None).unwrap();
+        let permit = Permit {
+            token: Token::new(1, epoch),
+            until: at(until),
+        };
+        Route::To {
+            server: Arc::new(server),
+            under: Some(permit),
+        }
+    }
+
+    /// Returns whether a connection to `a` may send and accepts replies, at 3,000 ms. Its permit
+    /// ends at `until`.
+    fn rights(until: u64, changes: &[(u64, Route)]) -> (bool, bool) {
+        let mut route = ConnectedRoute::new(&to("a", 1, until), at(0));
+        for (time, change) in changes {
+            route.follow(change, at(*time));
+        }
+        (
+            route.may_send(|| at(3_000)),
+            route.accepts_replies(|| at(3_000)),
+        )
+    }
+
+    #[test]
+    fn sending_ends_before_the_permit_and_replies_end_with_it() {
+        assert_eq!(rights(4_000, &[]), (true, true));
+        assert_eq!(rights(3_050, &[]), (false, true));
+        assert_eq!(rights(3_000, &[]), (false, false));
+    }
+
+    #[test]
+    fn late_replies_count_only_while_no_other_primary_can_have_gone_unnoticed() {
+        let revoked = |time| (time, Route::Nowhere { why: String::new() });
+        let named = |host, epoch| (2_900, to(host, epoch, 9_000));
+
+        assert_eq!(rights(2_000, &[revoked(1_000)]), (false, true));
+        assert_eq!(rights(2_000, &[revoked(2_500)]), (false, false));
+        assert_eq!(
+            rights(2_000, &[revoked(2_500), named("a", 2)]),
+            (true, true)
+        );
+        assert_eq!(
+            rights(2_000, &[revoked(1_000), named("b", 2)]),
+            (false, false)
+        );
+        assert_eq!(rights(2_000, &[named("a", 3)]), (false, false));
     }
 }

@@ -3,85 +3,58 @@
 //!
 //! The [`Route`] names the current server. If the cluster chooses the primary, the route has a
 //! *permit*: the right to use that server until an expiry time, after which another may be primary.
-//! An *outage* is the time without a connection. Commands wait in the queue meanwhile, or get
-//! *stale* replies from an optional cache of earlier values.
+//! An *outage* is a time in which no command can be sent. Commands wait in the queue meanwhile, or
+//! get *stale* replies from an optional cache of earlier values.
 //!
 //! A *request* is one client's single command, batch of commands, or transaction. Redis replies in
 //! order, so each reply belongs to the oldest sent request, the *awaited* one. A client's *outbox*
 //! writes the replies to that client. The *protocol* is RESP2 or RESP3.
 
+use crate::blocking::BlockingCommand;
 use crate::counts::{CommandCounters, RedisEndpointStats, add};
-use crate::frame::{Protocol, Scanner};
-use crate::handshake::handshake;
+use crate::exchange::Exchange;
+use crate::frame::Protocol;
+use crate::handshake::{ClientIdentity, Greeting, HandshakeOptions, handshake};
 use crate::options::RedisEndpointOptions;
-use crate::outbox::ANSWER_BYTES_MAX;
-use crate::queue::{Queue, Request};
+use crate::queue::Queue;
+use crate::refusals::RefusalHistory;
+use crate::request::Request;
 use crate::route::Route;
 use crate::scripts::Scripts;
 use crate::stale_cache::StaleCache;
-use bytes::{Buf, BytesMut};
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
-use tokio::io::AsyncWrite;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tokio_util::io::poll_read_buf;
 use tokio_util::sync::CancellationToken;
-use twinsite_rooms::{RedisStream, StoreDownReason};
+use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason, reset_on_close};
 
 /// Initial and maximum pause between connection attempts.
 pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(5);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Polling interval for timeouts.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Size of one read.
-const READ_BYTES: usize = 64 * 1024;
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without a server before stale replies are served. A planned change of primary takes less.
 const STALE_AFTER: Duration = Duration::from_secs(2);
-/// Period for which the server's refusals are passed to clients, once one has lasted three quarters
-/// of the command timeout.
-const PASS_REFUSALS_PERIOD: Duration = Duration::from_secs(30);
-/// Error replies that mean: try again later, or on another server.
-const TEMPORARY_REFUSALS: [&[u8]; 8] = [
-    b"-READONLY",
-    b"-LOADING",
-    b"-MASTERDOWN",
-    b"-NOREPLICAS",
-    b"-CLUSTERDOWN",
-    b"-TRYAGAIN",
-    b"-BUSY ",
-    b"-NOAUTH",
-];
-
-/// Whether a reply is one of [`TEMPORARY_REFUSALS`], directly or as the reason for a discarded
-/// transaction.
-pub(crate) fn is_temporary_refusal(reply: &[u8]) -> bool {
-    let error = reply
-        .strip_prefix(b"-EXECABORT Transaction discarded because of: ")
-        .or_else(|| reply.strip_prefix(b"-"));
-    error.is_some_and(|error| {
-        TEMPORARY_REFUSALS
-            .iter()
-            .any(|word| error.starts_with(&word[1..]))
-    })
-}
+/// The reply to a command that was sent, and must not be repeated.
+const UNKNOWN_OUTCOME: &[u8] =
+    b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this was done\r\n";
 
 /// The stale cache of one database, if stale replies are enabled. All its connections share it.
 pub(crate) type SharedCache = Rc<RefCell<Option<StaleCache>>>;
 
 /// Why a connection is no longer usable.
-enum ServerDisconnect {
+pub(crate) enum ServerDisconnect {
     Failed(StoreDownReason),
+    /// The server has owed a reply for too long, or its host is gone.
+    TimedOut,
     /// The server temporarily refuses commands.
     Refused(String),
     /// The route names no usable server.
     Nowhere(String),
-    /// The permit has expired, or another server has become primary.
-    Permit,
+    /// The server is no longer the primary.
+    RouteChanged,
 }
 
 impl ServerDisconnect {
@@ -90,25 +63,30 @@ impl ServerDisconnect {
             Self::Failed(why) => why.to_string(),
             Self::Refused(code) => format!("it responds with {code}"),
             Self::Nowhere(why) => why.clone(),
-            Self::Permit => "the primary server is being chosen".to_owned(),
+            Self::TimedOut => StoreDownReason::ResponseTimeout.to_string(),
+            Self::RouteChanged => "the primary server is being chosen".to_owned(),
         }
     }
+}
+
+/// A connection that ended with unanswered commands. Its server may still execute them.
+struct AbandonedConnection {
+    /// The server's address.
+    server: String,
+    identity: Option<ClientIdentity>,
+    /// Whether the server has refused a connection since, which shows that its process has ended.
+    has_server_ended: bool,
 }
 
 /// The server connection and command queue of one database.
 pub(crate) struct ServerConnection {
     database: u8,
     protocol: Protocol,
-    /// `timeout` is the command timeout, which limits a command's whole wait. `response_timeout`
-    /// limits the silence of a server that owes a reply.
     options: Cell<RedisEndpointOptions>,
-    queue: RefCell<Queue>,
-    /// Notified when a timeout begins, and no other runs.
-    timeout_started: Notify,
+    pub(crate) queue: RefCell<Queue>,
     /// Start and cause of the current outage.
     outage: RefCell<Option<(Instant, String)>>,
-    /// Time until which refusals are passed to clients.
-    pass_refusals_until: Cell<Option<Instant>>,
+    refusals: RefCell<RefusalHistory>,
     /// Numbers of commands by outcome, for statistics. All connections share them.
     counters: Rc<CommandCounters>,
     /// The clients' Lua scripts, and whether the server has them. All connections share them.
@@ -136,25 +114,23 @@ impl ServerConnection {
             protocol,
             options: Cell::new(options),
             queue: RefCell::default(),
-            timeout_started: Notify::new(),
             // The time until the first connection counts as an outage too.
             outage: RefCell::new(Some((
                 Instant::now(),
                 StoreDownReason::Starting.to_string(),
             ))),
-            pass_refusals_until: Cell::new(None),
+            refusals: RefCell::default(),
             counters: Rc::clone(counters),
             scripts: Rc::clone(scripts),
             cache,
             disconnects: Cell::new(0),
         });
 
-        // Stale replies and timeouts have tasks of their own, because they must go on while `run`
+        // Stale replies and timeouts have a task of their own, because they must go on while `run`
         // waits for a server.
         let tasks = [
-            tokio::task::spawn_local(Rc::clone(&connection).serve_stale_replies()),
             tokio::task::spawn_local(Rc::clone(&connection).run(route)),
-            tokio::task::spawn_local(Rc::clone(&connection).expire()),
+            tokio::task::spawn_local(Rc::clone(&connection).end_long_waits()),
         ];
         let stopped = stop.clone().cancelled_owned();
         tokio::task::spawn_local(async move {
@@ -166,6 +142,16 @@ impl ServerConnection {
 
     pub(crate) fn configure(&self, options: RedisEndpointOptions) {
         self.options.set(options);
+    }
+
+    pub(crate) fn options(&self) -> RedisEndpointOptions {
+        self.options.get()
+    }
+
+    /// Whether the server owes no reply, except to a blocked command.
+    pub(crate) fn is_drained(&self) -> bool {
+        let queue = self.queue.borrow();
+        !queue.is_awaiting() || queue.is_blocked()
     }
 
     pub(crate) fn disconnects(&self) -> u64 {
@@ -201,22 +187,10 @@ impl ServerConnection {
             .is_some_and(|(since, _)| since.elapsed() >= after)
     }
 
-    /// Serves stale replies to commands that were queued before stale serving began.
-    async fn serve_stale_replies(self: Rc<Self>) {
-        loop {
-            sleep(POLL_INTERVAL).await;
-            if self.should_serve_stale()
-                && let Some(cache) = &*self.cache.borrow()
-            {
-                let answered = self
-                    .queue
-                    .borrow_mut()
-                    .take_answerable(|message| cache.lookup(message));
-                add(&self.counters.stale, answered.len());
-                for (request, answer) in answered {
-                    request.answer(&answer);
-                }
-            }
+    /// Removes the keys that these commands name from the stale cache.
+    pub(crate) fn forget_cached(&self, commands: &[u8]) {
+        if let Some(cache) = &mut *self.cache.borrow_mut() {
+            cache.forget_all(commands);
         }
     }
 
@@ -257,96 +231,86 @@ impl ServerConnection {
             return self.fail_unanswered(request, why);
         }
 
-        let mut queue = self.queue.borrow_mut();
-
-        // The `expire` task sleeps while no timeout runs, so the first timeout must wake it. A test
-        // for an empty queue would miss cases: sent commands stay queued after they time out.
-        // `oldest` skips those, and finds only a command whose timeout runs.
-        let starts_first_timeout = queue.oldest().is_none();
-        match queue.push(request, self.options.get().waiting_bytes_max) {
-            Ok(()) if starts_first_timeout => self.timeout_started.notify_one(),
-            Ok(()) => {}
-            Err(request) => {
-                drop(queue);
-                self.fail_unanswered(request, "too many commands are waiting");
-            }
+        let bytes_max = self.options.get().waiting_bytes_max;
+        let pushed = self.queue.borrow_mut().push(request, bytes_max);
+        if let Err(request) = pushed {
+            self.fail_unanswered(request, "too many commands are waiting");
         }
     }
 
-    /// Fails the commands that have timed out.
-    async fn expire(self: Rc<Self>) {
+    /// Serves stale replies to the waiting commands, and fails the commands that have timed out.
+    async fn end_long_waits(self: Rc<Self>) {
         loop {
-            let Some(received_at) = self.queue.borrow().oldest() else {
-                self.timeout_started.notified().await;
-                continue;
-            };
+            let timeout = self.options.get().timeout;
+            let oldest = self.queue.borrow().oldest_unsent();
+            let waited = oldest.map_or(Duration::ZERO, |received_at| received_at.elapsed());
+            sleep(timeout.saturating_sub(waited).min(POLL_INTERVAL)).await;
 
-            let left = self
-                .options
-                .get()
-                .timeout
-                .saturating_sub(received_at.elapsed());
-            if !left.is_zero() {
-                // The timeout may be reconfigured meanwhile.
-                sleep(left.min(POLL_INTERVAL)).await;
-                continue;
+            let mut queue = self.queue.borrow_mut();
+            if self.should_serve_stale()
+                && let Some(cache) = &*self.cache.borrow()
+            {
+                let answered = queue.answer_early(|message| cache.lookup(message));
+                add(&self.counters.stale, answered);
             }
 
-            let why = match &*self.outage.borrow() {
-                Some((_, why)) => why.clone(),
-                None => StoreDownReason::ResponseTimeout.to_string(),
-            };
-            let expired = self
-                .queue
-                .borrow_mut()
-                .expire(self.options.get().timeout, &no_answer(&why));
-            add(&self.counters.unanswered, expired);
+            for request in queue.take_expired(timeout) {
+                match &*self.outage.borrow() {
+                    Some((_, why)) => self.fail_unanswered(request, why),
+                    None => self.fail_unanswered(request, &ServerDisconnect::TimedOut.text()),
+                }
+            }
         }
     }
 
     /// Connects and serves the connection, and reconnects whenever it is lost.
     async fn run(self: Rc<Self>, mut route: watch::Receiver<Route>) {
         let mut pause = PAUSE_MIN;
+        let mut abandoned = None;
         loop {
             let to = route.borrow_and_update().clone();
-
-            // `permits` compares the current route with that of a connection. Given the same route
-            // twice, it only tests that a server is named and that no permit has expired.
-            let is_usable = to.permits(&to, self.options.get().clock);
-            if !is_usable {
+            let now = (self.options.get().clock)();
+            let Some(server) = to.usable_server(now) else {
                 self.handle_disconnect(&ServerDisconnect::Nowhere(to.unavailable_reason()));
                 if route.changed().await.is_err() {
                     return; // the route's sender is gone, so the process is exiting
                 }
                 pause = PAUSE_MIN;
                 continue;
-            }
+            };
 
-            let lost = match self.connect(&to).await {
-                Ok(stream) => {
+            let lost = match self
+                .reconnect(server, to.needs_primary(), &mut abandoned)
+                .await
+            {
+                Ok((mut stream, identity)) => {
                     if let Some((since, _)) = self.outage.take() {
                         let after = since.elapsed();
                         tracing::info!(database = self.database, %to, ?after, "Redis connected");
                     }
                     let begun = Instant::now();
-                    let lost = self.drive_connection(stream, &to, &mut route).await;
+                    let lost = Exchange::new(&self, &mut stream, &to, &route).run().await;
+
+                    if self.queue.borrow().is_awaiting() {
+                        reset_on_close(&stream);
+                        abandoned = Some(AbandonedConnection {
+                            server: server.to_string(),
+                            identity,
+                            has_server_ended: false,
+                        });
+                    }
 
                     // Only a connection that has lasted resets the back-off. A server that accepts
-                    // and then refuses at once must not be retried at full speed.
+                    // and then refuses immediately must not be retried at full speed.
                     if begun.elapsed() > PAUSE_MAX {
                         pause = PAUSE_MIN;
                     }
                     lost
                 }
-                Err(lost) => lost,
+                Err(why) => ServerDisconnect::Failed(why),
             };
 
             self.handle_disconnect(&lost);
-
-            // An ended permit is no failure of a server, so the shortest pause applies.
-            if matches!(lost, ServerDisconnect::Permit) {
-                pause = PAUSE_MIN;
-            }
 
             // The pause varies by a quarter in either direction, which spreads the retries of
             // different connections. A changed route ends the pause early.
@@ -360,14 +324,57 @@ impl ServerConnection {
         }
     }
 
-    /// Opens a connection to the route's server, and completes the handshake.
-    async fn connect(&self, to: &Route) -> Result<RedisStream, ServerDisconnect> {
-        let Route::To { server, under } = to else {
-            return Err(ServerDisconnect::Nowhere(to.unavailable_reason()));
-        };
+    /// Opens a connection, and ends the `abandoned` connection at the server. If the server does
+    /// not allow that, the writes of the abandoned connection fail instead of being repeated.
+    async fn reconnect(
+        &self,
+        server: &RedisServer,
+        must_be_primary: bool,
+        abandoned: &mut Option<AbandonedConnection>,
+    ) -> Result<(RedisStream, Option<ClientIdentity>), StoreDownReason> {
+        // Another address may lead to the same server, so every server gets the request.
+        let kill = abandoned
+            .as_ref()
+            .and_then(|former| former.identity.as_ref());
+        let connected = self.connect(server, must_be_primary, kill).await;
 
+        if let Some(former) = abandoned
+            && former.server == server.to_string()
+            && !former.has_server_ended
+        {
+            match &connected {
+                Ok((_, greeting)) if !greeting.has_killed => self.fail_repeated_writes(),
+                Err(StoreDownReason::Refused) => former.has_server_ended = true,
+                _ => {}
+            }
+        }
+
+        let (stream, greeting) = connected?;
+        *abandoned = None;
+        Ok((stream, greeting.identity))
+    }
+
+    fn fail_repeated_writes(&self) {
+        let why =
+            "the lost connection cannot be closed at the server; allow CLIENT INFO and CLIENT KILL";
+        tracing::warn!(why, "writes are not repeated");
+
+        let is_repeated_write = |request: &Request| request.may_have_run && request.writes();
+        let writes = self.queue.borrow_mut().take_unsent(is_repeated_write);
+        for request in writes {
+            self.fail_unanswered(request, why);
+        }
+    }
+
+    /// Opens a connection to a server, and completes the handshake.
+    async fn connect(
+        &self,
+        server: &RedisServer,
+        must_be_primary: bool,
+        kill: Option<&ClientIdentity>,
+    ) -> Result<(RedisStream, Greeting), StoreDownReason> {
         // `connect` applies the server's own `connect_timeout`.
-        let mut stream = server.connect().await.map_err(ServerDisconnect::Failed)?;
+        let mut stream = server.connect().await?;
 
         // The handshake loads the clients' Lua scripts, because Redis does not replicate them.
         // After any disconnect, the server may be a new one. So only this connection's first
@@ -379,74 +386,20 @@ impl ServerConnection {
             self.scripts.all()
         };
 
-        // A permit (`under`) is for a primary, so the handshake must check the server's role. A
-        // server that Redis Sentinels have named needs the check too, and has `must_be_primary`.
-        let must_be_primary = under.is_some() || server.must_be_primary;
-        let handshake = handshake(
-            &mut stream,
-            server,
-            self.database,
-            self.protocol,
+        let options = HandshakeOptions {
+            database: self.database,
+            protocol: self.protocol,
             must_be_primary,
-            &scripts,
-        );
-
-        match timeout(self.options.get().response_timeout, handshake).await {
-            Ok(Ok(())) => {
-                self.scripts.are_loaded.set(true);
-                Ok(stream)
-            }
-            Ok(Err(why)) => Err(ServerDisconnect::Failed(why)),
-            Err(_) => Err(ServerDisconnect::Failed(StoreDownReason::ResponseTimeout)),
-        }
-    }
-
-    /// Exchanges commands and replies until the connection becomes unusable.
-    async fn drive_connection(
-        &self,
-        stream: RedisStream,
-        to: &Route,
-        route: &mut watch::Receiver<Route>,
-    ) -> ServerDisconnect {
-        let last_read = Cell::new(Instant::now());
-        let mut active = ActiveConnection {
-            connection: self,
-            to,
-            stream,
-            route: route.clone(),
-            last_read: &last_read,
-            out: BytesMut::new(),
-            is_flushed: true,
-            input: BytesMut::new(),
-            scanner: Scanner::of_answers(),
+            scripts: &scripts,
+            kill,
         };
+        let handshake = handshake(&mut stream, server, options);
+        let greeting = timeout(self.options.get().response_timeout, handshake)
+            .await
+            .map_err(|_| StoreDownReason::ResponseTimeout)??;
 
-        tokio::select! {
-            biased;
-            lost = poll_fn(|cx| active.poll(cx)) => lost,
-            () = route_changed(route, to) => ServerDisconnect::Permit,
-            () = self.reply_timeout(&last_read) => {
-                ServerDisconnect::Failed(StoreDownReason::ResponseTimeout)
-            }
-        }
-    }
-
-    /// Completes when the server has owed a reply for too long.
-    async fn reply_timeout(&self, last_read: &Cell<Instant>) {
-        loop {
-            sleep(POLL_INTERVAL).await;
-            let queue = self.queue.borrow();
-            if !queue.is_awaiting() {
-                last_read.set(Instant::now());
-                continue;
-            }
-
-            let allowed_block = queue.blocking_time().unwrap_or_default();
-            let silence = last_read.get().elapsed().saturating_sub(allowed_block);
-            if silence > self.options.get().response_timeout {
-                return;
-            }
-        }
+        self.scripts.are_loaded.set(true);
+        Ok((stream, greeting))
     }
 
     /// Records the outage, and requeues the sent commands. Those that must not be repeated fail.
@@ -457,30 +410,32 @@ impl ServerConnection {
         // The next server may lack the clients' scripts, so they must be loaded again.
         self.scripts.record_loss();
 
-        // The time spent at or behind a blocking command must not count as waiting for a server.
-        self.restart_timeouts_after_blocking();
+        // After a timeout, the commands have had their time. A blocked command has its own limit.
+        let has_timed_out = matches!(lost, ServerDisconnect::TimedOut);
+        let may_repeat = |request: &Request| {
+            let has_time = !has_timed_out || request.as_blocking().is_some();
+            has_time && !request.once
+        };
 
-        self.record_outage(text);
-
-        // A refusal proves that the oldest command was not executed. Any other sent command may
-        // have been, so the queue returns those that are unsafe to repeat.
-        let in_flight = self.queue.borrow().in_flight();
-        let maybe_executed = self
-            .queue
-            .borrow_mut()
-            .requeue_after_disconnect(matches!(lost, ServerDisconnect::Refused(_)));
-        add(&self.counters.unknown, maybe_executed.len());
-        add(&self.counters.repeated, in_flight - maybe_executed.len());
-        for request in maybe_executed {
-            request.fail(
-                b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this \
-                 was done\r\n",
-            );
+        let mut queue = self.queue.borrow_mut();
+        let mut repeated = queue.in_flight();
+        queue.restart_timeouts_if_blocked();
+        for request in queue.requeue_after_disconnect(may_repeat) {
+            repeated -= request.commands;
+            if request.once {
+                add(&self.counters.unknown, request.commands);
+                request.fail(UNKNOWN_OUTCOME);
+            } else {
+                self.fail_unanswered(request, &text);
+            }
         }
+
+        add(&self.counters.repeated, repeated);
+        self.record_outage(text);
     }
 
     /// Begins an outage, or updates the cause of the running one. Only a new cause is logged.
-    fn record_outage(&self, text: String) {
+    pub(crate) fn record_outage(&self, text: String) {
         let mut outage = self.outage.borrow_mut();
         if outage.as_ref().is_none_or(|(_, why)| *why != text) {
             tracing::warn!(
@@ -495,58 +450,50 @@ impl ServerConnection {
         *outage = Some((since, text));
     }
 
-    /// Starts the timeouts again if a blocking command has kept the queue waiting.
-    fn restart_timeouts_after_blocking(&self) {
-        if self.queue.borrow_mut().restart_timeouts_if_blocked() {
-            self.timeout_started.notify_one();
+    /// Ends an outage that the connection has outlasted.
+    pub(crate) fn end_outage(&self) {
+        if let Some((since, _)) = self.outage.take() {
+            tracing::info!(database = self.database, after = ?since.elapsed(), "Redis available");
         }
     }
 
-    /// Fails if the reply is a temporary refusal that should be retried instead of passed to the
-    /// client.
-    ///
-    /// The failure drops the connection, and the command is resent on the next one.
-    fn check_refusal(&self, answer: &[u8]) -> Result<(), ServerDisconnect> {
-        if answer[0] != b'-' || !is_temporary_refusal(answer) {
-            return Ok(());
+    /// Whether the awaited command must be retried after this temporary refusal.
+    pub(crate) fn must_retry(&self, refusal: &[u8]) -> bool {
+        let queue = self.queue.borrow();
+        let blocking = queue.awaited().and_then(Request::as_blocking);
+        if blocking.is_some_and(BlockingCommand::awaits_lookup) {
+            return false; // the command's own reply follows
         }
 
-        let now = Instant::now();
-        self.stop_retrying_if_near_timeout(now);
-        let passes_refusals = self
-            .pass_refusals_until
-            .get()
-            .is_some_and(|until| now < until);
-        if passes_refusals {
-            return Ok(());
-        }
-
-        let code = answer
-            .split(|byte| *byte == b' ')
-            .next()
-            .unwrap_or_default();
-        Err(ServerDisconnect::Refused(
-            String::from_utf8_lossy(code)
-                .trim_matches(['-', '\r', '\n'])
-                .to_owned(),
-        ))
+        let timeout = self.options.get().timeout;
+        self.refusals
+            .borrow_mut()
+            .must_retry(refusal, Instant::now(), timeout)
     }
 
-    /// Lets refusals reach their clients for a while, if the oldest command is about to time out.
-    /// The server's reason is more useful to a client than a timeout.
-    fn stop_retrying_if_near_timeout(&self, now: Instant) {
-        let oldest = self.queue.borrow().oldest();
-        let is_near_timeout = oldest.is_some_and(|received_at| {
-            now.duration_since(received_at) >= self.options.get().timeout / 4 * 3
-        });
-        if is_near_timeout {
-            self.pass_refusals_until
-                .set(Some(now + PASS_REFUSALS_PERIOD));
+    /// Settles all sent requests after a refusal. Returns false while `replies` lacks some of their
+    /// replies.
+    pub(crate) fn requeue_refused(&self, replies: &[u8]) -> bool {
+        let mut queue = self.queue.borrow_mut();
+        let mut repeated = queue.in_flight();
+        queue.restart_timeouts_if_blocked();
+        let Some(finished) = queue.requeue_refused(replies) else {
+            return false;
+        };
+
+        for (request, outcome) in finished {
+            repeated -= request.commands;
+            add(&self.counters.answered, request.commands);
+            self.forget_cached(&request.message);
+            request.finish(&outcome);
         }
+        add(&self.counters.repeated, repeated);
+        true
     }
 
     /// Returns the number of outstanding replies for the next batch.
-    fn awaited_reply_count(&self) -> usize {
+    #[inline]
+    pub(crate) fn awaited_reply_count(&self) -> usize {
         self.queue
             .borrow()
             .awaited()
@@ -554,13 +501,13 @@ impl ServerConnection {
     }
 
     /// Delivers the replies to commands of one batch.
-    fn deliver_to_awaited_request(
+    pub(crate) fn deliver_to_awaited_request(
         &self,
         answers: &[u8],
         commands: usize,
     ) -> Result<(), ServerDisconnect> {
-        self.restart_timeouts_after_blocking();
         let mut queue = self.queue.borrow_mut();
+        queue.restart_timeouts_if_blocked();
         let request = queue
             .awaited()
             .ok_or(ServerDisconnect::Failed(StoreDownReason::Protocol))?;
@@ -590,168 +537,4 @@ async fn route_changed(route: &mut watch::Receiver<Route>, to: &Route) {
 /// Returns the error reply for a command that no server answered. A retry may succeed.
 fn no_answer(why: &str) -> Vec<u8> {
     format!("-TRYAGAIN twinsite: no answer from Redis: {why}\r\n").into_bytes()
-}
-
-/// An established connection.
-struct ActiveConnection<'a> {
-    connection: &'a ServerConnection,
-    /// The route for which the connection was opened.
-    to: &'a Route,
-    stream: RedisStream,
-    route: watch::Receiver<Route>,
-    /// Time of the last data from the server.
-    last_read: &'a Cell<Instant>,
-    out: BytesMut,
-    /// Whether all written data has been flushed.
-    is_flushed: bool,
-    input: BytesMut,
-    scanner: Scanner,
-}
-
-impl ActiveConnection<'_> {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ServerDisconnect> {
-        self.connection
-            .queue
-            .borrow_mut()
-            .register_waker(cx.waker());
-        if let Err(lost) = self.write(cx) {
-            return Poll::Ready(lost);
-        }
-
-        match ready!(self.read(cx)) {
-            Ok(()) => {
-                // Yield, so that clients receive their replies and send more while the server is
-                // still writing.
-                cx.waker().wake_by_ref();
-                Poll::Pending
-            }
-            Err(lost) => Poll::Ready(lost),
-        }
-    }
-
-    fn is_permitted(&self) -> bool {
-        self.route
-            .borrow()
-            .permits(self.to, self.connection.options.get().clock)
-    }
-
-    /// Writes queued commands until none is left, or the socket is full. Both cases give `Ok`.
-    fn write(&mut self, cx: &mut Context<'_>) -> Result<(), ServerDisconnect> {
-        loop {
-            // Without a valid permit, another server may be primary. The check waits for an empty
-            // buffer, so that it never cuts a command in two. After a partial write, further
-            // commands may thus leave unchecked. `read` discards every reply once the permit has
-            // ended.
-            if self.out.is_empty()
-                && self.connection.queue.borrow().has_more()
-                && !self.is_permitted()
-            {
-                return Err(ServerDisconnect::Permit);
-            }
-
-            // `gather` appends unsent requests. They count as sent from now on, even if the write
-            // fails.
-            self.connection.queue.borrow_mut().gather(&mut self.out);
-            if self.out.is_empty() {
-                break;
-            }
-
-            match Pin::new(&mut self.stream).poll_write(cx, &self.out) {
-                Poll::Ready(Ok(written)) if written > 0 => self.out.advance(written),
-                Poll::Ready(_) => return Err(ServerDisconnect::Failed(StoreDownReason::Closed)),
-                Poll::Pending => return Ok(()),
-            }
-            self.is_flushed = false;
-        }
-
-        // TLS buffers the last record until it is flushed.
-        if !self.is_flushed {
-            match Pin::new(&mut self.stream).poll_flush(cx) {
-                Poll::Ready(Ok(())) => self.is_flushed = true,
-                Poll::Ready(Err(_)) => {
-                    return Err(ServerDisconnect::Failed(StoreDownReason::Closed));
-                }
-                Poll::Pending => {}
-            }
-        }
-
-        Ok(())
-    }
-
-    fn read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ServerDisconnect>> {
-        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
-            self.input.reserve(READ_BYTES);
-        }
-
-        match ready!(poll_read_buf(
-            Pin::new(&mut self.stream),
-            cx,
-            &mut self.input
-        )) {
-            Ok(read) if read > 0 => {}
-            _ => return Poll::Ready(Err(ServerDisconnect::Failed(StoreDownReason::Closed))),
-        }
-
-        // Replies that arrive after the permit has ended are discarded, because another server may
-        // be primary by then.
-        if !self.is_permitted() {
-            return Poll::Ready(Err(ServerDisconnect::Permit));
-        }
-        self.last_read.set(Instant::now());
-        Poll::Ready(self.deliver_replies())
-    }
-
-    /// Delivers all buffered replies.
-    ///
-    /// The replies to one request, which may be a batch of commands, are delivered together. An
-    /// error makes the caller drop the connection.
-    fn deliver_replies(&mut self) -> Result<(), ServerDisconnect> {
-        let mut end = 0;
-        let mut commands = 0;
-
-        // `end` and `commands` cover the replies that are collected for the awaited request.
-        let result = loop {
-            let length = match self.scanner.scan(&self.input[end..]) {
-                Ok(Some(length)) if length <= ANSWER_BYTES_MAX => length,
-                // The reply is incomplete or too large. The size check after the loop handles the
-                // latter.
-                Ok(_) => break Ok(()),
-                Err(_) => break Err(ServerDisconnect::Failed(StoreDownReason::Protocol)),
-            };
-            if let Err(lost) = self
-                .connection
-                .check_refusal(&self.input[end..end + length])
-            {
-                break Err(lost);
-            }
-
-            end += length;
-            commands += 1;
-            // Without an awaited request the count is zero, and the delivery fails as a protocol
-            // error.
-            if commands >= self.connection.awaited_reply_count() {
-                self.connection
-                    .deliver_to_awaited_request(&self.input[..end], commands)?;
-                self.input.advance(end);
-                end = 0;
-                commands = 0;
-            }
-        };
-
-        // The replies before an incomplete or a bad one are valid.
-        if commands > 0 {
-            self.connection
-                .deliver_to_awaited_request(&self.input[..end], commands)?;
-            self.input.advance(end);
-        }
-
-        if self.input.len() > ANSWER_BYTES_MAX {
-            // Fail the command, because a retry would get an equally large reply.
-            self.connection
-                .deliver_to_awaited_request(b"-ERR twinsite: the answer is too large\r\n", 1)?;
-            return Err(ServerDisconnect::Failed(StoreDownReason::Protocol));
-        }
-
-        result
-    }
 }

@@ -3,6 +3,7 @@
 use crate::counts::CommandCounters;
 use crate::frame::Protocol;
 use crate::options::RedisEndpointOptions;
+use crate::queries::ServerClassifier;
 use crate::route::Route;
 use crate::scripts::Scripts;
 use crate::server_connection::{ServerConnection, SharedCache};
@@ -23,6 +24,7 @@ pub(crate) struct ServerConnections {
     pub(crate) caches: RefCell<BTreeMap<u8, SharedCache>>,
     pub(crate) counters: Rc<CommandCounters>,
     pub(crate) scripts: Rc<Scripts>,
+    pub(crate) classifier: ServerClassifier,
     pub(crate) clients: Cell<u32>,
     pub(crate) next_id: Cell<u64>,
 }

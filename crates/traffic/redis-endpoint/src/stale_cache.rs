@@ -76,6 +76,15 @@ impl StaleCache {
         }
     }
 
+    /// Invalidates the keys that a command may change. Each argument may be a key.
+    fn forget_keys_of(&mut self, command: CommandArguments<'_>) {
+        let name = command.clone().next().unwrap_or_default();
+        if name.eq_ignore_ascii_case(b"FLUSHDB") {
+            *self = Self::new(self.lifetime);
+        }
+        command.for_each(|word| self.forget(word));
+    }
+
     fn remember(&mut self, key: &[u8], answer: Bytes) {
         self.forget(key);
         if self.newer.bytes > HALF_BYTES_MAX {
@@ -92,15 +101,14 @@ impl StaleCache {
     /// value.
     pub(crate) fn sent(&mut self, message: &[u8]) {
         if let CacheEffect::Other(words) = cache_effect(message) {
-            words.for_each(|word| self.forget(word));
+            self.forget_keys_of(words);
         }
     }
 
     /// Invalidates every key of a transaction or a batch.
-    pub(crate) fn forget_all(&mut self, mut commands: &[u8]) {
-        while let Ok(Some(end)) = Scanner::of_commands().scan(commands) {
-            CommandArguments::of(&commands[..end]).for_each(|word| self.forget(word));
-            commands = &commands[end..];
+    pub(crate) fn forget_all(&mut self, commands: &[u8]) {
+        for command in Scanner::of_commands().messages(commands) {
+            self.forget_keys_of(CommandArguments::of(command));
         }
     }
 
@@ -115,7 +123,7 @@ impl StaleCache {
             }
             CacheEffect::Touched(_) => {}
             CacheEffect::Read(key) | CacheEffect::Written(key, _) => self.forget(key),
-            CacheEffect::Other(words) => words.for_each(|word| self.forget(word)),
+            CacheEffect::Other(words) => self.forget_keys_of(words),
         }
     }
 

@@ -13,10 +13,11 @@
 //! writes a client's replies in the order of their places.
 
 use crate::frame::{CommandArguments, Protocol, Scanner, command};
-use crate::handshake::handshake;
+use crate::handshake::{HandshakeOptions, handshake};
 use crate::outbox::{ANSWER_BYTES_MAX, Outbox};
+use crate::refusals::is_temporary_refusal;
 use crate::route::Route;
-use crate::server_connection::{PAUSE_MAX, PAUSE_MIN, is_temporary_refusal};
+use crate::server_connection::{PAUSE_MAX, PAUSE_MIN};
 use crate::server_connections::ServerConnections;
 use crate::subscriptions::{ChannelKind, Subscriptions};
 use bytes::{Buf, BytesMut};
@@ -244,9 +245,9 @@ impl SubscriberState {
                 && current != Some(&server.to_string())
             {
                 if let Ok(mut stream) = server.connect().await {
-                    let handshake = handshake(&mut stream, &server, 0, Protocol::Resp2, false, &[]);
+                    let handshake = handshake(&mut stream, &server, HandshakeOptions::default());
                     let response_timeout = self.servers.options.get().response_timeout;
-                    if timeout(response_timeout, handshake).await == Ok(Ok(())) {
+                    if let Ok(Ok(_)) = timeout(response_timeout, handshake).await {
                         return (stream, server.to_string());
                     }
                 }
@@ -278,13 +279,13 @@ impl SubscriberState {
         let mut is_restored = false;
 
         loop {
-            let response_timeout = self.servers.options.get().response_timeout;
+            let command_timeout = self.servers.options.get().timeout;
             let commands = self.outgoing.replace(Some(Vec::new())).unwrap_or_default();
             let write = async {
                 stream.write_all(&commands).await?;
                 stream.flush().await
             };
-            if !commands.is_empty() && !matches!(timeout(response_timeout, write).await, Ok(Ok(())))
+            if !commands.is_empty() && !matches!(timeout(command_timeout, write).await, Ok(Ok(())))
             {
                 return StoreDownReason::Closed;
             }
@@ -310,7 +311,7 @@ impl SubscriberState {
                     // The server is not read meanwhile, so its silence means nothing.
                     _ if !has_room => last_read = Instant::now(),
                     // The ping may have left one tick late, and still gets the whole timeout.
-                    silence if silence > PING_AFTER + POLL_INTERVAL + response_timeout => {
+                    silence if silence > PING_AFTER + POLL_INTERVAL + command_timeout => {
                         return StoreDownReason::ResponseTimeout;
                     }
                     // This ping only tests the connection. Its number confirms no subscription.

@@ -21,8 +21,9 @@ pub use options::{ClusterView, Quorum, SessionsOptions};
 pub use pin::{Gossip, NodeConnections, PIN_BATCH_MAX, PinEvent, PinUpdate, RoomPin};
 pub use query::{PlacementError, PlacementResult, PlacementSource};
 pub use redis::{
-    RedisAdmin, RedisConfig, RedisConfigError, RedisCredentials, RedisServer, RedisServerInfo,
-    RedisStore, RedisStream, SecretSource, primary_by_sentinels, version_warning,
+    DEAD_PEER_TIMEOUT, RedisAdmin, RedisConfig, RedisConfigError, RedisCredentials, RedisServer,
+    RedisServerInfo, RedisStore, RedisStream, SecretSource, primary_by_sentinels, reset_on_close,
+    room_store_key, version_warning,
 };
 pub use runtime::BoxFuture;
 pub use runtime::{Runtime, RuntimeInstant};

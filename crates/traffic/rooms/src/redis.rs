@@ -12,7 +12,7 @@ mod server;
 pub use admin::{RedisAdmin, RedisServerInfo, version_warning};
 pub use config::{RedisConfig, RedisConfigError, SecretSource};
 pub use sentinel::primary_by_sentinels;
-pub use server::{RedisCredentials, RedisServer, RedisStream};
+pub use server::{DEAD_PEER_TIMEOUT, RedisCredentials, RedisServer, RedisStream, reset_on_close};
 
 use crate::pin::{NodeConnections, PIN_BATCH_MAX, PinUpdate, RoomPin, sortable};
 use crate::runtime::BoxFuture;
@@ -34,6 +34,15 @@ const AUDIT_ENTRIES: u64 = 100_000;
 /// Number of keys examined per `SCAN` call.
 const SCAN_STEP: usize = 1_000;
 
+/// Returns a key that exists in the database of a cluster's room store: that of the highest token.
+pub fn room_store_key(cluster: &ClusterName) -> String {
+    key(cluster, "token")
+}
+
+fn key(cluster: &ClusterName, rest: &str) -> String {
+    format!("twinsite:{{{cluster}}}:{rest}")
+}
+
 /// The names of the keys.
 struct Keys {
     token: String,
@@ -47,9 +56,9 @@ struct Keys {
 
 impl Keys {
     fn new(cluster: &ClusterName, node: NodeId) -> Self {
-        let key = |rest: &str| format!("twinsite:{{{cluster}}}:{rest}");
+        let key = |rest: &str| key(cluster, rest);
         Self {
-            token: key("token"),
+            token: room_store_key(cluster),
             audit: key("audit"),
             refused: key("audit-refused"),
             presence: key(&format!("node:{node}")),

@@ -59,7 +59,7 @@ async fn receive(
             RedisRouteUpdate::from(serde_json::from_slice::<RedisRouteMessage>(&line)?);
         router.apply(&route_update);
 
-        // The route has changed by now, so the stop can be confirmed.
+        // The route has changed by now, so no further command is sent.
         if let RedisRouteUpdate::Stop { upto: Some(upto) } = route_update {
             stopped.send_replace(Some(upto));
         }
@@ -72,11 +72,17 @@ async fn send(
     mut stopped: watch::Receiver<Option<Token>>,
 ) -> io::Result<()> {
     let mut ticks = tokio::time::interval(REPORT_INTERVAL);
+    let mut unconfirmed = None;
     loop {
         let message = tokio::select! {
             biased;
-            Ok(()) = stopped.changed() => RedisEndpointMessage {
-                upto: stopped.borrow().map(Into::into),
+            Ok(()) = stopped.changed() => {
+                unconfirmed = *stopped.borrow();
+                continue;
+            }
+            // The servers swap roles after this confirmation, so the replies come first.
+            () = endpoint.drained(), if unconfirmed.is_some() => RedisEndpointMessage {
+                upto: unconfirmed.take().map(Into::into),
                 ..RedisEndpointMessage::default()
             },
             _ = ticks.tick() => RedisEndpointMessage {

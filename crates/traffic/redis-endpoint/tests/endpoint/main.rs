@@ -5,6 +5,10 @@
     reason = "a test's helpers end the test"
 )]
 
+mod abandoned;
+mod planned;
+mod queries;
+mod relay;
 mod server;
 mod stateful;
 
@@ -83,7 +87,8 @@ impl Endpoint {
                 .build_local(LocalOptions::default())
                 .unwrap();
             runtime.block_on(async {
-                twinsite_redis_endpoint::RedisEndpoint::start(guided, options)
+                let cluster = "meet".parse().unwrap();
+                twinsite_redis_endpoint::RedisEndpoint::start(&cluster, guided, options)
                     .serve(listen())
                     .await;
             });
@@ -171,10 +176,37 @@ impl Client {
         String::from_utf8(answer).unwrap().trim_end().to_owned()
     }
 
+    fn line(&mut self, line: &str) -> String {
+        self.ask(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    #[track_caller]
+    fn wait_for(&mut self, line: &str, wanted: &str) {
+        self.wait_until(line, |reply| reply == wanted);
+    }
+
+    #[track_caller]
+    fn wait_for_info(&mut self, wanted: &str) {
+        self.wait_until("INFO", |info| info.contains(wanted));
+    }
+
+    #[track_caller]
+    fn wait_until(&mut self, line: &str, is_wanted: impl Fn(&str) -> bool) {
+        let begun = Instant::now();
+        while !is_wanted(&self.line(line)) {
+            assert!(begun.elapsed() < SOON, "{line}: {}", self.line(line));
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
     fn ask(&mut self, words: &[&str]) -> String {
         self.send(words);
         self.receive()
     }
+}
+
+fn direct(redis: &Redis) -> Client {
+    Client::of(([127, 0, 0, 1], redis.port).into())
 }
 
 fn encode(words: &[&str]) -> Vec<u8> {
@@ -248,7 +280,7 @@ fn commands_time_out_and_a_later_retry_succeeds() {
     }
 }
 
-/// Here the connection to a silent server outlasts the command timeout.
+/// Here a handshake with the silent server outlasts the command timeout.
 #[test]
 fn expired_commands_do_not_delay_later_timeouts() {
     let Some(redis) = Redis::start() else { return };

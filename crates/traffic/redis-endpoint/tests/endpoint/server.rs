@@ -15,9 +15,15 @@ pub(crate) struct Redis {
 impl Redis {
     /// Starts a server, or skips the test.
     pub(crate) fn start() -> Option<Self> {
+        Self::with_configuration("")
+    }
+
+    /// Starts a server with these further lines in its configuration file.
+    pub(crate) fn with_configuration(lines: &str) -> Option<Self> {
         require("redis-server")?;
         let port = reserved_port();
         let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("redis.conf"), lines).unwrap();
         let process = begin(port, &folder);
         Some(Self {
             port,
@@ -59,6 +65,7 @@ impl Drop for Redis {
 fn begin(port: u16, folder: &tempfile::TempDir) -> Child {
     let port = port.to_string();
     let process = Command::new("redis-server")
+        .arg(folder.path().join("redis.conf"))
         .args([
             "--port",
             &port,

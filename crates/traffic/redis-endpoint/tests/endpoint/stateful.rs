@@ -2,31 +2,12 @@
 
 use crate::server::Redis;
 use crate::{
-    Client, Endpoint, RedisEndpointOptions, SOON, TIMEOUT, encode, options, server_settings,
+    Endpoint, RedisEndpointOptions, SOON, TIMEOUT, direct, encode, options, server_settings,
 };
 use std::io::Write;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use twinsite_redis_endpoint::Route;
-
-impl Client {
-    fn line(&mut self, line: &str) -> String {
-        self.ask(&line.split(' ').collect::<Vec<_>>())
-    }
-
-    #[track_caller]
-    fn wait_for(&mut self, line: &str, wanted: &str) {
-        let begun = Instant::now();
-        while self.line(line) != wanted {
-            assert!(begun.elapsed() < SOON, "{line}: {}", self.line(line));
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-}
-
-fn direct(redis: &Redis) -> Client {
-    Client::of(([127, 0, 0, 1], redis.port).into())
-}
 
 /// Commands of two clients. `1 <` reads one more reply of the first.
 const STORY: &str = "1 GET none; 1 HSET h f 1; 1 HGETALL h; 1 SADD s m; 1 SMEMBERS s; 1 ZADD z 1.5 m; 1 ZSCORE z m; 1 CLIENT GETNAME
@@ -347,12 +328,12 @@ fn a_blocked_client_delays_no_other_and_outlasts_the_timeouts() {
 }
 
 #[test]
-fn a_change_of_server_repeats_a_blocked_read_and_no_blocked_pop() {
+fn blocked_commands_leave_a_server_that_does_not_end_them() {
     let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else {
         return;
     };
 
-    let endpoint = Endpoint::before(&first);
+    let endpoint = Endpoint::with_timeouts(&first, SOON, TIMEOUT);
     let [mut reader, mut worker] = [(); 2].map(|()| endpoint.client());
     reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "news", "0"]);
     worker.send(&["BLPOP", "jobs", "0"]);
@@ -371,10 +352,6 @@ fn a_change_of_server_repeats_a_blocked_read_and_no_blocked_pop() {
     });
 
     assert!(reader.receive().ends_with("hello"));
-    assert!(
-        worker
-            .receive()
-            .contains("it is unknown whether this was done")
-    );
-    assert_eq!(worker.line("LLEN jobs"), ":1");
+    assert_eq!(worker.receive(), "jobs one");
+    server.wait_for_info("blocked_clients:0");
 }

@@ -5,7 +5,7 @@
 
 use super::config::RedisConfig;
 use super::scripts::Scripts;
-use super::server::{RedisServer, RedisStream};
+use super::server::{RedisServer, RedisStream, reset_on_close};
 use super::{Keys, sortable};
 use crate::store::{StoreDownReason, StoreRole, StoreStatus};
 use arc_swap::ArcSwapOption;
@@ -48,6 +48,8 @@ impl StoreConnection {
     ) -> BoxFuture<'_, Result<Self, StoreDownReason>> {
         Box::pin(async move {
             let stream = server.connect().await?;
+            reset_on_close(&stream);
+
             let greeting = timeout(
                 server.connect_timeout,
                 Self::handshake(server, stream, response_timeout),
@@ -254,7 +256,6 @@ impl ConnectionManager {
             .arg(self.audit_entries());
         call.arg(u64::try_from((self.config.beat_interval * 10).as_millis()).unwrap_or(u64::MAX));
 
-        let before = self.uptime_ms();
         let answer: Vec<Value> = call
             .invoke_async(connection)
             .await
@@ -267,9 +268,11 @@ impl ConnectionManager {
             return Err(StoreDownReason::Protocol);
         };
 
+        // The server read its clock before now, so the offset errs towards early deadlines. A
+        // command thus never takes effect after its sender's timeout.
         if let Ok(clock) = clock.parse::<i64>() {
             self.clock_offset
-                .store(clock.saturating_sub(before), Ordering::Relaxed);
+                .store(clock.saturating_sub(self.uptime_ms()), Ordering::Relaxed);
         }
         Ok(word == "OK" && middle == "1")
     }

@@ -5,6 +5,7 @@ use crate::store::StoreDownReason;
 use redis::{ConnectionAddr, IntoConnectionInfo};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use socket2::{SockRef, TcpKeepalive};
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,8 +19,33 @@ use tokio_util::either::Either;
 use twinsite_connector::{TlsSetupError, refresh, resolve};
 use twinsite_model::dial::DialMap;
 
+/// Time after which a connection ends if the server's host acknowledges no packet.
+pub const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Idle time before each TCP keep-alive. A host that has restarted answers it with a reset.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// A plain or TLS connection to a server.
 pub type RedisStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+
+/// Makes the close of a connection discard its undelivered commands. After an ordinary close, the
+/// kernel keeps retransmitting, and the server may execute those commands much later.
+pub fn reset_on_close(stream: &RedisStream) {
+    let socket = match stream {
+        Either::Left(plain) => plain,
+        Either::Right(secured) => secured.get_ref().0,
+    };
+    drop(SockRef::from(socket).set_linger(Some(Duration::ZERO)));
+}
+
+/// Makes the kernel notice a lost host, also while a blocked command leaves the connection idle.
+fn detect_dead_peer(stream: &TcpStream) -> std::io::Result<()> {
+    let socket = SockRef::from(stream);
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE_INTERVAL)
+        .with_interval(KEEPALIVE_INTERVAL);
+    socket.set_tcp_keepalive(&keepalive)?;
+    socket.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT))
+}
 
 /// User name and password.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -138,6 +164,8 @@ impl RedisServer {
 
         // Commands are small and each waits for its answer.
         let _ = stream.set_nodelay(true);
+        drop(detect_dead_peer(&stream));
+
         let Some((tls, name)) = &self.tls else {
             return Ok(Either::Left(stream));
         };

@@ -223,7 +223,9 @@ module.exports = {
     port     : REDIS.port,
     ...(REDIS.tls && { tls: {} }),
     socket   : REDIS,
-    password : process.env.REDIS_PASSWORD || undefined
+    password : process.env.REDIS_PASSWORD || undefined,
+    // Without this option, node-redis 3 ends the server if it starts while there is no primary.
+    no_ready_check : true
   },
 
   // The server puts this object in place of its own one, and does not merge them: it must be complete.

@@ -1,0 +1,314 @@
+//! A client's command on its way to a server, with the place for its reply.
+//!
+//! The *endpoint* is this proxy between a host's Redis clients and the current server. A client's
+//! *outbox* writes the replies to that client. A *refusal* is a temporary error from the server.
+
+use crate::blocking::{BlockingCommand, BlockingSyntax};
+use crate::commands::only_reads;
+use crate::frame::{CommandArguments, Protocol, Scanner};
+use crate::outbox::Outbox;
+use crate::refusals::is_temporary_refusal;
+use bytes::{Buf, Bytes, BytesMut};
+use std::cell::OnceCell;
+use std::rc::Rc;
+use std::time::Instant;
+
+/// Receives the reply to a query of the endpoint.
+pub(crate) type QueryReply = Rc<OnceCell<Vec<u8>>>;
+
+/// One command, or a batch of repeatable commands that arrived together and are forwarded together.
+pub(crate) struct Request {
+    pub(crate) message: Bytes,
+    /// Number of unanswered commands.
+    pub(crate) commands: usize,
+    /// Number of leading commands that are already answered.
+    answered: usize,
+    /// Whether the command must not be sent twice, because it is not known to be idempotent.
+    pub(crate) once: bool,
+    /// Whether the request was sent on a connection that ended without its reply.
+    pub(crate) may_have_run: bool,
+    kind: RequestKind,
+    pub(crate) received_at: Instant,
+    /// The client's outbox and the sequence number of the next reply; `None` if no client waits.
+    reply_to: Option<(Rc<Outbox>, u64)>,
+}
+
+/// Requests that need special handling.
+enum RequestKind {
+    Plain,
+    /// A published message. If it cannot be delivered, the reply is that no subscriber received it.
+    /// Socket.IO's adapter ignores the reply, so an error would end its process.
+    Publish,
+    /// A command that may wait at the server.
+    Blocking(Box<BlockingCommand>),
+    /// A query of the endpoint. The client gets an empty reply, which wakes the client's task.
+    Query(QueryReply),
+    /// A block from `MULTI` to `EXEC`. The client gets only the last reply.
+    Transaction {
+        /// Number of earlier replies, and how many of them have arrived.
+        hidden: u32,
+        skipped: u32,
+        /// The client's protocol if keys are watched. A lost connection then counts as a conflict.
+        watch: Option<Protocol>,
+    },
+}
+
+/// The server's replies to one request.
+pub(crate) struct Outcome<'r> {
+    replies: Vec<&'r [u8]>,
+    /// Whether the server has executed a command that may change data.
+    pub(crate) had_effect: bool,
+}
+
+impl Request {
+    /// Creates a request and reserves its places in the client's outbox.
+    pub(crate) fn new(
+        message: Bytes,
+        commands: usize,
+        once: bool,
+        received_at: Instant,
+        outbox: &Rc<Outbox>,
+    ) -> Self {
+        let reply_to = Some((Rc::clone(outbox), outbox.reserve_places(commands)));
+        Self {
+            message,
+            commands,
+            answered: 0,
+            once,
+            may_have_run: false,
+            kind: RequestKind::Plain,
+            received_at,
+            reply_to,
+        }
+    }
+
+    pub(crate) fn publish(message: Bytes, received_at: Instant, outbox: &Rc<Outbox>) -> Self {
+        Self {
+            kind: RequestKind::Publish,
+            ..Self::new(message, 1, true, received_at, outbox)
+        }
+    }
+
+    /// Creates a blocking request. After a lost connection it continues, unless its effect is
+    /// unknown.
+    pub(crate) fn blocking(
+        message: Bytes,
+        syntax: BlockingSyntax,
+        received_at: Instant,
+        outbox: &Rc<Outbox>,
+    ) -> Self {
+        let once = syntax == BlockingSyntax::Unknown;
+        Self {
+            kind: RequestKind::Blocking(Box::new(BlockingCommand::new(&message, syntax))),
+            ..Self::new(message, 1, once, received_at, outbox)
+        }
+    }
+
+    pub(crate) fn query(
+        message: Bytes,
+        reply: &QueryReply,
+        received_at: Instant,
+        outbox: &Rc<Outbox>,
+    ) -> Self {
+        Self {
+            kind: RequestKind::Query(Rc::clone(reply)),
+            ..Self::new(message, 1, false, received_at, outbox)
+        }
+    }
+
+    pub(crate) fn transaction(
+        block: Bytes,
+        hidden: u32,
+        watch: Option<Protocol>,
+        received_at: Instant,
+        outbox: &Rc<Outbox>,
+    ) -> Self {
+        Self {
+            kind: RequestKind::Transaction {
+                hidden,
+                skipped: 0,
+                watch,
+            },
+            ..Self::new(block, 1, true, received_at, outbox)
+        }
+    }
+
+    /// Creates a command of the endpoint itself, whose reply is discarded.
+    pub(crate) const fn without_reply(message: Bytes, received_at: Instant) -> Self {
+        Self {
+            message,
+            commands: 1,
+            answered: 0,
+            once: false,
+            may_have_run: false,
+            kind: RequestKind::Plain,
+            received_at,
+            reply_to: None,
+        }
+    }
+
+    /// Whether the message is exactly one command.
+    pub(crate) const fn is_single(&self) -> bool {
+        self.commands + self.answered == 1 && !matches!(self.kind, RequestKind::Transaction { .. })
+    }
+
+    pub(crate) fn as_blocking(&self) -> Option<&BlockingCommand> {
+        match &self.kind {
+            RequestKind::Blocking(blocking) => Some(blocking),
+            _ => None,
+        }
+    }
+
+    pub(crate) const fn is_publish(&self) -> bool {
+        matches!(self.kind, RequestKind::Publish)
+    }
+
+    /// Returns the reply for a conflict, if this is a transaction that watches keys.
+    pub(crate) fn conflict_reply(&self) -> Option<&'static [u8]> {
+        match self.kind {
+            RequestKind::Transaction { watch, .. } => watch.map(Protocol::null_array),
+            _ => None,
+        }
+    }
+
+    /// Returns the outbox of the client that waits for the reply.
+    pub(crate) fn client(&self) -> Option<&Rc<Outbox>> {
+        self.reply_to.as_ref().map(|(outbox, _)| outbox)
+    }
+
+    /// Whether one of the unanswered commands may change data.
+    pub(crate) fn writes(&self) -> bool {
+        !self.unanswered_commands().all(only_reads)
+    }
+
+    fn unanswered_commands(&self) -> impl Iterator<Item = CommandArguments<'_>> {
+        let answered = match self.kind {
+            RequestKind::Transaction { skipped, .. } => skipped as usize,
+            _ => self.answered,
+        };
+        let commands = Scanner::of_commands().messages(&self.message);
+        commands.skip(answered).map(CommandArguments::of)
+    }
+
+    /// Appends the request to the output for the server.
+    #[inline]
+    pub(crate) fn encode(&mut self, out: &mut BytesMut) {
+        match &mut self.kind {
+            RequestKind::Blocking(blocking) => blocking.encode(Instant::now(), out),
+            _ => out.extend_from_slice(&self.message),
+        }
+    }
+
+    /// Takes a reply that the client must not see, and returns whether this is such a reply.
+    #[inline]
+    pub(crate) fn takes_hidden_reply(&mut self, reply: &[u8]) -> bool {
+        match &mut self.kind {
+            // The client got its replies to `MULTI` and the queued commands from the endpoint.
+            RequestKind::Transaction {
+                hidden, skipped, ..
+            } if *skipped < *hidden => *skipped += 1,
+            RequestKind::Blocking(blocking) if blocking.awaits_lookup() => {
+                blocking.finish_lookup(reply);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Takes this request's outstanding replies from `replies`. Returns `None` if some are missing.
+    pub(crate) fn outcome<'r>(
+        &self,
+        replies: &mut impl Iterator<Item = &'r [u8]>,
+    ) -> Option<Outcome<'r>> {
+        let is_transaction = matches!(self.kind, RequestKind::Transaction { .. });
+        let mut outcome = Outcome {
+            replies: Vec::new(),
+            had_effect: false,
+        };
+
+        for command in self.unanswered_commands() {
+            let reply = replies.next()?;
+            outcome.replies.push(reply);
+
+            // If the server refuses `MULTI`, it may still execute the following commands one by
+            // one.
+            let is_queued_or_discarded =
+                is_transaction && (reply == b"+QUEUED\r\n" || reply.starts_with(b"-"));
+            let was_executed = !is_temporary_refusal(reply) && !is_queued_or_discarded;
+            outcome.had_effect |= was_executed && !only_reads(command);
+        }
+        Some(outcome)
+    }
+
+    /// Delivers the server's replies.
+    pub(crate) fn finish(mut self, outcome: &Outcome<'_>) {
+        for reply in &outcome.replies {
+            if !self.takes_hidden_reply(reply) {
+                self.answer_some(reply, 1, false);
+            }
+        }
+    }
+
+    /// Ends a request that no server has answered.
+    pub(crate) fn fail(self, error: &[u8]) {
+        if self.is_publish() {
+            return self.answer(b":0\r\n");
+        }
+
+        match self.client() {
+            Some(outbox) if outbox.closes_on_failure() => outbox.abort(),
+            _ => self.answer(error),
+        }
+    }
+
+    /// Answers a single sent command in place of the server, whose reply is then discarded.
+    pub(crate) fn answer_early(&mut self, answer: &[u8]) {
+        if let Some((outbox, number)) = self.reply_to.take() {
+            outbox.answer(number, answer, 1, false);
+        }
+    }
+
+    /// Delivers the replies to the next commands. `more` means that further replies of the same
+    /// batch follow.
+    #[inline]
+    pub(crate) fn answer_some(&mut self, mut answers: &[u8], commands: usize, more: bool) {
+        if let RequestKind::Query(reply) = &self.kind {
+            reply.get_or_init(|| answers.to_vec());
+            answers = b"";
+        }
+
+        self.commands -= commands;
+        self.answered += commands;
+        if let Some((outbox, number)) = &mut self.reply_to {
+            outbox.answer(*number, answers, commands, more || self.commands > 0);
+            *number += commands as u64;
+        }
+    }
+
+    /// Whether both requests came from one read of the same client.
+    #[inline]
+    pub(crate) fn is_same_read(&self, other: &Self) -> bool {
+        let clients = self.reply_to.as_ref().zip(other.reply_to.as_ref());
+        self.received_at == other.received_at
+            && clients.is_some_and(|((one, _), (other, _))| Rc::ptr_eq(one, other))
+    }
+
+    /// Gives every unanswered command the same reply.
+    pub(crate) fn answer(mut self, answer: &[u8]) {
+        self.answer_some(&answer.repeat(self.commands), self.commands, false);
+    }
+
+    /// Returns the unanswered remainder, for resending.
+    pub(crate) fn rest(mut self) -> Self {
+        if let RequestKind::Transaction { skipped, .. } = &mut self.kind {
+            *skipped = 0;
+        }
+        let mut scanner = Scanner::of_commands();
+        for _ in 0..std::mem::take(&mut self.answered) {
+            if let Ok(Some(end)) = scanner.scan(&self.message) {
+                self.message.advance(end);
+            }
+        }
+        self
+    }
+}
