@@ -22,6 +22,10 @@ use twinsite_tests::{
 const SOON: Duration = Duration::from_secs(20);
 /// Tolerance on top of the endpoints' timeout.
 const ON_TOP: Duration = Duration::from_millis(100);
+/// Keeps a server busy for as many seconds as its argument says.
+const SLOW_SCRIPT: &str = "local function now() local time = redis.call('TIME') \
+     return time[1] + time[2] / 1e6 end \
+     local limit = now() + ARGV[1] while now() < limit do end return 'done'";
 
 /// Number of the next key. A key of an earlier round would hide a lost write.
 static SEQUENCE: AtomicU64 = AtomicU64::new(0);
@@ -52,6 +56,8 @@ struct Clients {
     missed: Arc<Mutex<Vec<MissedRead>>>,
     errors: Arc<AtomicU64>,
     threads: Vec<JoinHandle<Duration>>,
+    /// Longest time that a command may take.
+    latency_max: Duration,
 }
 
 impl Clients {
@@ -63,6 +69,7 @@ impl Clients {
             missed: Arc::default(),
             errors: Arc::default(),
             threads: Vec::new(),
+            latency_max: REDIS_COMMAND_TIMEOUT + ON_TOP,
         };
 
         for (number, endpoint) in layout
@@ -144,7 +151,7 @@ impl Clients {
         for thread in self.threads {
             let longest = thread.join().unwrap();
             assert!(
-                longest <= time_limit(REDIS_COMMAND_TIMEOUT + ON_TOP),
+                longest <= time_limit(self.latency_max),
                 "a command took {longest:?}"
             );
         }
@@ -273,7 +280,7 @@ async fn a_planned_redis_switch_loses_no_write() {
         clients.wait_for_writes();
         lab.ask(&["redis", "switch", other.as_str()])
             .assert_success();
-        wait_until("the switch", SOON, || lab.redis_pair() == *other);
+        assert_eq!(lab.redis_pair(), *other);
         clients.wait_for_writes();
         assert_eq!(clients.errors.load(Ordering::Relaxed), 0);
         assert_eq!(clients.end(&lab, lab.endpoint("gra-2")), 0);
@@ -641,6 +648,77 @@ async fn start_apart() -> Option<(TestCluster, NodeLayout, NodeLayout)> {
     Some((lab, owner, far))
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_script_keeps_the_primary_and_an_endless_one_does_not() {
+    let Some((lab, _, far)) = start_apart().await else {
+        return;
+    };
+    let token = || lab.ask(&["redis", "show", "--json"]).json()["primary"]["token"].clone();
+    let before = token();
+
+    // The server is silent for five seconds, and then replies `BUSY`.
+    let mut direct = server(&lab, &far.name);
+    assert_eq!(ask(&mut direct, &["EVAL", SLOW_SCRIPT, "0", "8"]), "done");
+    assert_eq!(lab.redis_pair(), far.name);
+    assert_eq!(token(), before);
+
+    let endless = std::thread::spawn(move || direct.ask(&["EVAL", SLOW_SCRIPT, "0", "100"]));
+    lab.wait_for_other_primary(&far.name);
+    assert_eq!(
+        ask(&mut server(&lab, &far.name), &["SCRIPT", "KILL"]),
+        "+OK"
+    );
+    endless.join().unwrap().unwrap();
+    assert_ne!(lab.redis_pair(), far.name);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_node_waits_for_a_slow_script() {
+    let Some((mut lab, _, far)) = start_apart().await else {
+        return;
+    };
+    let mut direct = server(&lab, &far.name);
+    let slow = std::thread::spawn(move || ask(&mut direct, &["EVAL", SLOW_SCRIPT, "0", "4.5"]));
+    wait_until("a busy primary", SOON, || {
+        lab.ask(&["redis", "show"]).out.contains("it is busy")
+    });
+
+    lab.cluster
+        .terminate(&TestCluster::node(&far.name))
+        .await
+        .unwrap();
+    assert_eq!(slow.join().unwrap(), "done");
+    lab.wait_for_other_primary(&far.name);
+    let shown = lab.ask(&["redis", "show", "--json"]).json();
+    let last = shown["moves"].as_array().unwrap().last().unwrap();
+    assert!(last["may_lack"].is_null(), "{shown:#}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_switch_is_shown_by_exit_code_and_history() {
+    let Some((lab, owner, far)) = start_apart().await else {
+        return;
+    };
+    let forbid = ["ACL", "SETUSER", "default", "-failover"];
+    assert_eq!(ask(&mut server(&lab, &far.name), &forbid), "+OK");
+
+    let target = format!("{}-1", owner.site);
+    let failed = retry("an accepted switch", SOON, || {
+        let output = lab.ask(&["redis", "switch", &target]);
+        if output.err.contains("cannot become primary now") {
+            Err(output.err)
+        } else {
+            Ok(output)
+        }
+    });
+    assert!(
+        failed.code == 1 && failed.err.contains("did not take over"),
+        "{failed:?}"
+    );
+    let shown = lab.ask(&["redis", "show"]).out;
+    assert_eq!(shown.matches("ABANDONED").count(), 1, "{shown}");
+}
+
 /// The witness leads, so it reaches the nodes of both sites during the cut.
 fn cut_between(lab: &TestCluster, one: &SiteName, other: &SiteName) {
     // After a while in a whole network, a witness would pass the leadership on.
@@ -773,10 +851,16 @@ mod sample {
             return;
         };
 
+        // A frozen server is replaced only after the default timeout.
+        lab.set_redis(|redis| redis.timeout = HumanDuration(SOON));
+
         for round in 0..count("TWINSITE_ROUNDS", 1) {
             for fault in ["kill", "freeze", "node"] {
                 let primary = lab.redis_pair();
-                let clients = Clients::start(&lab);
+                let mut clients = Clients::start(&lab);
+                if fault == "freeze" {
+                    clients.latency_max += REDIS_COMMAND_TIMEOUT;
+                }
                 clients.wait_for_writes();
                 let server = ProcessName::ManagedRedis(primary.clone());
                 let node = TestCluster::node(&primary);

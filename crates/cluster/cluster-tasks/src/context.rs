@@ -13,12 +13,13 @@ use crate::observe::faults::Faults;
 use crate::peer::margins::Margins;
 use crate::peer::peers::PeerRpc;
 use crate::peer::quorum::QuorumWatch;
+use crate::redis::LocalRedisStatus;
 use crate::runtime::NodeRuntime;
 use crate::supervise::Supervisor;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
@@ -59,6 +60,8 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     /// The token of the last announcement, for reports. This counter grows with each change of any
     /// address's owner, so it shows which changes the announcement reflects.
     pub(crate) announced_token: Arc<Mutex<Token>>,
+    /// The observations of the managed Redis, once their task exists.
+    pub(crate) redis: OnceLock<LocalRedisStatus>,
     /// Whether the node stops for a reload, in which a new process replaces this one.
     pub is_reloading: Arc<AtomicBool>,
     is_draining: AtomicBool,
@@ -102,6 +105,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             routes: Routes::default(),
             announce_again: Arc::default(),
             announced_token: Arc::default(),
+            redis: OnceLock::new(),
             is_reloading: Arc::default(),
             is_draining: AtomicBool::new(false),
         })

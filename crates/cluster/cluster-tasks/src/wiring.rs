@@ -133,7 +133,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             incarnation: self.incarnation,
             raft: self.raft.clone(),
             control,
-            status,
+            status: self.redis.get_or_init(|| status).clone(),
             changed: Arc::clone(&self.report_soon),
         };
         self.supervisor.permanent(

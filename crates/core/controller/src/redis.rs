@@ -19,8 +19,12 @@
 //! copy* lacks at most the last primary's most recent writes. `best` picks among the servers that
 //! respond, and prefers a good copy, then the most data. A primary is *impaired* if it cannot write
 //! to its disk, or if the owner's host does not reach it.
+//!
+//! A server is *busy* while its node waits for a reply, and reports an old observation. A busy
+//! primary counts as responding until its node gives up. Any other busy server does not.
 
 mod copies;
+mod fitness;
 mod forecast;
 mod impairment;
 mod servers;
@@ -32,9 +36,13 @@ use crate::evidence::view::View;
 use crate::feedback::notice::Alarm;
 use crate::moves::next::NextAction;
 use crate::operator::OperatorRefusal;
-use crate::report::{EndpointView, RedisRole, RedisServerView};
+use crate::report::{EndpointView, REDIS_BUSY_MAX, RedisRole, RedisServerView};
 use copies::best;
-use servers::{REPLICA_SILENCE_MAX, awaits_hosts, follows_closely, is_at_owner, server, servers};
+use fitness::{is_fit, runs_unobserved, serves_without_node};
+use servers::{
+    REPLICA_SILENCE_MAX, awaits_hosts, awaits_slow_command, follows_closely, is_at_owner,
+    last_busy, owner_contact, server, servers,
+};
 use std::time::Duration;
 use twinsite_model::released_text::RedisSwitchKind;
 use twinsite_model::spec::NodeSpec;
@@ -105,30 +113,38 @@ pub(crate) fn switch_command(
 }
 
 /// Returns whether an operator's request for another primary would change the state. Fails if the
-/// current primary is healthy and the target is not a linked replica with a working disk. Without a
-/// primary, any server is accepted.
+/// current primary runs and the target is not a fit, linked replica. Without a primary, any server
+/// is accepted.
 fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
     let (Some(_), Some(primary)) = (view.spec.redis_server(to), view.state.redis.usable()) else {
         return Ok(true); // The model validates the command.
     };
+    let refuse = |why| {
+        let node = view.name(to);
+        Err(OperatorRefusal::RedisNotReady { node, why })
+    };
+    let target = server(view, to);
+    let fault = target.and_then(|target| fitness::fault(view, to, target));
+
     if server(view, primary.node).is_none_or(|server| server.incarnation != primary.incarnation) {
-        return Ok(true);
+        return match fault {
+            Some(fault) if runs_unobserved(view, primary) => refuse(fault),
+            _ => Ok(true),
+        };
     }
     if primary.node == to {
         return Ok(false);
     }
+    if awaits_slow_command(view, primary) {
+        return refuse("the current primary is busy");
+    }
 
-    let why = match server(view, to).map(|server| (server.part, server.condition.disk_failing)) {
-        // Such a primary would reject all writes, and also the replica that could replace it.
-        Some((_, Some(_))) => "it cannot write to its disk",
-        Some((RedisRole::Replica { linked: true }, None)) => return Ok(true),
-        Some(_) => "it does not replicate from the current primary",
-        None => "it does not respond",
-    };
-    Err(OperatorRefusal::RedisNotReady {
-        node: view.name(to),
-        why,
-    })
+    match (target.map(|target| target.part), fault) {
+        (_, Some(fault)) => refuse(fault),
+        (Some(RedisRole::Replica { linked: true }), None) => Ok(true),
+        (Some(_), None) => refuse("it does not replicate from the current primary"),
+        (None, None) => refuse("it does not respond"),
+    }
 }
 
 /// Returns the current Redis alarms.
@@ -143,11 +159,15 @@ pub(crate) fn alarms(view: &View<'_>) -> Vec<Alarm> {
     }
 }
 
+/// Whether the primary's node or the owner's host shows that the primary still runs.
+fn is_present(view: &View<'_>, primary: &RedisPrimary) -> bool {
+    server(view, primary.node).is_some_and(|server| server.incarnation == primary.incarnation)
+        || serves_without_node(view, primary)
+}
+
 /// Whether the logins cannot be read, because their server is gone and no endpoint keeps a copy.
 pub(crate) fn logins_are_unavailable(view: &View<'_>) -> bool {
-    let is_gone = |primary: &RedisPrimary| {
-        server(view, primary.node).is_none_or(|server| server.incarnation != primary.incarnation)
-    };
+    let is_gone = |primary| !is_present(view, primary);
     let is_down = if is_managed(view) {
         // A waiting endpoint proves less here: a move to the primary's site may be the remedy.
         view.state.redis.primary.as_ref().is_some_and(is_gone)
@@ -165,9 +185,7 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     }
 
     // A lost primary stays the primary until there is a better one.
-    let answers = |primary: &&RedisPrimary| {
-        server(view, primary.node).is_some_and(|server| server.incarnation == primary.incarnation)
-    };
+    let answers = |primary: &&RedisPrimary| is_present(view, primary);
     let Some(primary) = view.state.redis.usable().filter(answers) else {
         return Some(Alarm::RedisMissing);
     };
@@ -231,10 +249,10 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         // A switch needs automation to be on, a successor, and no silent server that may have the
         // only good copy. Until then the endpoints keep their permits, because the primary may
         // still run without its node.
-        if !is_automatic
-            || best(view, Some(primary)).is_none()
-            || copies::silent_host_to_await(view).is_some()
-        {
+        let has_successor = best(view, Some(primary)).is_some_and(|(node, next)| {
+            is_fit(view, node, next) || !runs_unobserved(view, primary)
+        });
+        if !is_automatic || !has_successor || copies::silent_host_to_await(view).is_some() {
             return NextAction::wait(None, "the primary Redis or another server to respond");
         }
         return begin(primary, None, lost(view, primary));
@@ -259,6 +277,9 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         })]);
     }
 
+    if awaits_slow_command(view, primary) {
+        return NextAction::wait(None, "the primary Redis to finish a slow command");
+    }
     switch_from_running(view, primary, seen, is_automatic)
 }
 
@@ -288,7 +309,7 @@ fn switch_from_running(
     }
 
     // Only the owner's report shows whether its host reaches a successor.
-    if let Contact::Awaited { until } = impairment::owner_contact(view) {
+    if let Contact::Awaited { until } = owner_contact(view) {
         return NextAction::wait(Some(until), "the owner to be heard");
     }
     // A takeover replaces an impaired primary by a replica. `takeover` names none if the primary is
@@ -349,16 +370,15 @@ fn replica_at_new_owner_site(view: &View<'_>, primary: &RedisPrimary) -> Option<
         return None;
     }
 
-    let is_fit =
-        |node| server(view, node).is_some_and(|server| impairment::is_fit(view, node, server));
-    successors(view).find(|node| is_at_owner(view, *node) && is_fit(*node))
+    successors(view).find(|node| is_at_owner(view, *node))
 }
 
-/// Returns the nodes that can take over as primary without loss: their server is a linked replica,
-/// and they are not stopping.
+/// Returns the nodes that can take over as primary without loss: their server is a fit, linked
+/// replica, and they are not stopping.
 fn successors<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {
-    let linked =
-        servers(view).filter(|(_, server)| server.part == RedisRole::Replica { linked: true });
+    let linked = servers(view).filter(|(node, server)| {
+        server.part == RedisRole::Replica { linked: true } && is_fit(view, *node, *server)
+    });
     linked.map(|(node, _)| node).filter(|node| {
         view.contact(*node)
             .heard()
@@ -426,8 +446,11 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
 
     // Two waits may follow: for the last primary to swap roles with the target, and for a solo
     // primary to restart. Both share one deadline, because clients' commands wait meanwhile. The
-    // deadline counts from the fence, which is the last change that this leader saw.
-    let deadline = view.leader_term.timeline.redis_changed_at() + ROLE_SWAP_TIMEOUT;
+    // deadline counts from the fence, which is the last change that this leader saw. A busy primary
+    // can begin the swap only afterwards.
+    let fenced_at = view.leader_term.timeline.redis_changed_at();
+    let idle_since = last_busy(view, last.node).unwrap_or(fenced_at);
+    let deadline = idle_since.clamp(fenced_at, fenced_at + REDIS_BUSY_MAX) + ROLE_SWAP_TIMEOUT;
     if let Some(action) = hand_over_to_target(view, last, switch, deadline) {
         return action;
     }
@@ -448,11 +471,13 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
     }
 
     // A solo primary has more data on its disk than any other server, and restarts quickly if its
-    // host is alive.
-    let may_return =
-        last.mode == RedisMode::Solo && view.contact(last.node).is_heard() && view.now < deadline;
+    // host is alive. A restarted primary is also better than an unfit successor.
+    let may_return = view.contact(last.node).is_heard() && view.now < deadline;
+    let is_worse = |node, next| {
+        node != last.node && (last.mode == RedisMode::Solo || !is_fit(view, node, next))
+    };
     match best(view, Some(last)) {
-        Some((node, _)) if may_return && node != last.node => NextAction::wait(
+        Some((node, next)) if may_return && is_worse(node, next) => NextAction::wait(
             Some(deadline),
             format!("the Redis beside {} to come back", view.name(last.node)),
         ),

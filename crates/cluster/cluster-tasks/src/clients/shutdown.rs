@@ -107,7 +107,8 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
     }
 
     // The consensus stops last, because the handover of the primary Redis goes through its log.
-    wait_for_redis_handover(context.me, &context.raft).await;
+    let redis = context.redis.get().cloned().unwrap_or_default();
+    wait_for_redis_handover(context.me, &context.raft, &redis).await;
     context.raft.shutdown().await;
 
     // After a reload, the relay continues without the node, and carries the kept connections.

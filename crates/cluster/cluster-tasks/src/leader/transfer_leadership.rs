@@ -7,11 +7,13 @@
 use super::controller_task::ControllerHandle;
 use crate::peer::peers::PeerRpc;
 use crate::peer::quorum::wait_while_state;
+use crate::redis::LocalRedisStatus;
 use crate::runtime::NodeRuntime;
 use crate::timing::timing;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_consensus::{Consensus, TransferError};
+use twinsite_controller::report::REDIS_BUSY_MAX;
 use twinsite_model::{NodeId, RedisMode, State};
 
 /// Time that two Redis servers need to swap roles after the fence. A replica acknowledges at least
@@ -128,24 +130,40 @@ async fn faulty_nodes<M: NodeRuntime>(
 /// Waits until no planned change of the primary Redis needs this node. The leader starts one when
 /// the primary's node reports that it is stopping. Without this node, the change would be a
 /// failover, which may lose writes.
-pub async fn wait_for_redis_handover<M: NodeRuntime>(me: NodeId, raft: &Consensus<M>) {
+pub async fn wait_for_redis_handover<M: NodeRuntime>(
+    me: NodeId,
+    raft: &Consensus<M>,
+    status: &LocalRedisStatus,
+) {
+    // After a slow command, a primary briefly takes its replica for silent.
+    let state = raft.state();
+    let primary = state.redis.primary.as_ref();
+    let had_replica = primary.is_some_and(|primary| primary.mode == RedisMode::Paired)
+        || status.was_busy::<M>(M::boot_now() - ROLE_SWAP_TIME);
     let is_needed = |state: &State| match (&state.redis.switch, &state.redis.primary) {
         (Some(switch), _) => switch.to.is_some(),
-        (None, Some(primary)) => {
-            primary.node == me && primary.mode == RedisMode::Paired && state.pause.is_none()
-        }
+        (None, Some(primary)) => primary.node == me && had_replica && state.pause.is_none(),
         (None, None) => false,
     };
 
     let timing = timing(raft);
     let (_, mut changes) = raft.subscribe();
     let timeout = timing.outlast(timing.permit()) + ROLE_SWAP_TIME;
-    if is_needed(&raft.state())
-        && M::timeout(timeout, wait_while_state(raft, &mut changes, is_needed))
-            .await
-            .is_err()
-    {
-        tracing::warn!("handover of the primary Redis timed out");
+    let deadline = M::boot_now() + REDIS_BUSY_MAX;
+    while is_needed(&raft.state()) {
+        let began = M::boot_now();
+        let waited = M::timeout(timeout, wait_while_state(raft, &mut changes, is_needed)).await;
+
+        // A busy server could not use that time.
+        let may_retry = status.was_busy::<M>(began) && M::boot_now() < deadline;
+        match waited {
+            Ok(()) => return,
+            Err(_) if may_retry => {}
+            Err(_) => {
+                tracing::warn!("handover of the primary Redis timed out");
+                return;
+            }
+        }
     }
 }
 

@@ -104,7 +104,7 @@ impl ConditionTracker {
 
             // If the primary restarts from its disk, `restored` derives the age of its data from
             // this checkpoint.
-            let saves_to_disk = seen.persistent && !seen.disk_fails;
+            let saves_to_disk = seen.persistent && !seen.disk_fails && !seen.file_damaged;
             if saves_to_disk && let Some(token) = token {
                 let incarnation = server.incarnation;
                 let had_keys = server.keys > 0;
@@ -120,8 +120,10 @@ impl ConditionTracker {
         self.disk_failing_since = seen
             .disk_fails
             .then(|| self.disk_failing_since.unwrap_or(at));
+        let disk_failing = self.disk_failing_since.map(|since| at.since(since));
         server.condition = RedisCondition {
-            disk_failing: self.disk_failing_since.map(|since| at.since(since)),
+            // A primary accepts writes during the repair, so that time must not cause a takeover.
+            disk_failing: disk_failing.or(seen.file_damaged.then_some(Duration::ZERO)),
             memory: self.memory(at, seen),
             progress: self
                 .replicated(at, seen)
@@ -350,6 +352,19 @@ mod tests {
         assert!(!counts(8, 1));
         assert!(!counts(9, 4));
         assert!(counts(10, 6));
+    }
+
+    #[test]
+    fn a_damaged_file_is_a_fault_that_never_lasts_until_a_takeover() {
+        let mut tracker = ConditionTracker::default();
+        let damaged = RedisObservation {
+            file_damaged: true,
+            ..primary(0, 0)
+        };
+        for now in [1, 60] {
+            let seen = tracker.observe(second(now), &damaged, Some(token()));
+            assert_eq!(seen.condition.disk_failing, Some(Duration::ZERO));
+        }
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub struct RedisObservation {
     pub persistent: bool,
     /// Whether the server cannot write to its disk.
     pub disk_fails: bool,
+    /// Whether a disk fault may have damaged the append-only file, and no rewrite has replaced it.
+    pub file_damaged: bool,
     /// Used memory as a percentage of `maxmemory`; 0 without a limit.
     pub memory_percent: u64,
     /// Whether the server rejected a write for lack of memory.
@@ -41,6 +43,7 @@ impl RedisObservation {
             acknowledged: 0,
             persistent: false,
             disk_fails: false,
+            file_damaged: false,
             memory_percent: 0,
             out_of_memory: false,
         }
@@ -63,11 +66,13 @@ pub enum RedisRoleChange {
 
 /// Client for the Redis servers and the local endpoint.
 pub trait RedisControl: Send + Sync + 'static {
-    /// Inspects the local server. Returns `None` if it does not respond or has not loaded all of
-    /// its data.
+    /// Inspects the local server. Returns `None` if the connection fails, if the server is silent
+    /// for `REDIS_SILENCE_MAX`, or if it has not loaded all of its data. Waits for as long as the
+    /// server replies that it is busy.
     fn inspect(&self, at: SocketAddr) -> impl Future<Output = Option<RedisObservation>> + Send;
 
-    /// Requests a role change. The next inspection shows whether it succeeded.
+    /// Requests a role change. The next inspection shows whether it succeeded. That also holds
+    /// after a cancellation: a command that was sent runs before that inspection.
     fn change_role(
         &self,
         at: SocketAddr,

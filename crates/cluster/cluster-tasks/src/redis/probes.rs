@@ -9,6 +9,7 @@ use crate::timing::timing;
 use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::sync::Notify;
 use twinsite_consensus::Consensus;
 use twinsite_controller::report::RedisAccessFailure;
 use twinsite_model::{NodeId, State};
@@ -18,14 +19,17 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bounds of the pause between two probes.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Longest pause after a failed connection. A restarted server is unfit until a probe reaches it.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// Probes the servers until the future is dropped. A host without a server and an endpoint probes
-/// none.
+/// none. Notifies `changed` when a server is reached again.
 pub(super) async fn run<M: NodeRuntime>(
     me: NodeId,
     raft: &Consensus<M>,
     control: &impl RedisControl,
     status: &LocalRedisStatus,
+    changed: &Notify,
 ) {
     loop {
         let state = raft.state();
@@ -46,15 +50,24 @@ pub(super) async fn run<M: NodeRuntime>(
             let sent = M::boot_now();
             let probed = M::timeout(PROBE_TIMEOUT, control.probe(at)).await;
             let probed = probed.unwrap_or(Err(RedisAccessFailure::Connection));
-            status.record_access(node, M::boot_now(), probed.err());
+            if status.record_access(node, M::boot_now(), probed.err()) {
+                changed.notify_one();
+            }
             if let (Ok(seen), Some(primary)) = (probed, primary)
                 && (node, seen.incarnation, seen.leads) == (primary.node, primary.incarnation, true)
             {
                 status.record_primary(primary.token, seen.history, sent, seen.offset);
             }
+            probed.err()
         });
-        join_all(probes).await;
-        M::sleep((timing(raft).lease / 3).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+        let failures = join_all(probes).await;
+
+        let interval_max = if failures.contains(&Some(RedisAccessFailure::Connection)) {
+            RETRY_INTERVAL_MAX
+        } else {
+            INTERVAL_MAX
+        };
+        M::sleep((timing(raft).lease / 3).clamp(INTERVAL_MIN, interval_max)).await;
     }
 }
 

@@ -19,10 +19,9 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::RedisRole;
+use twinsite_controller::report::{REDIS_BUSY_MAX, REDIS_SILENCE_MAX};
 use twinsite_model::{DisabledRule, Incarnation, NodeId, RedisMode, State};
 
-/// Timeout for a response from the server. A hung server counts as absent.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bounds of the time between two inspections.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_millis(250);
@@ -47,8 +46,23 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             biased;
             () = stop.cancelled() => {}
             () = self.follow_state() => {}
-            () = probes::run(self.me, &self.raft, &self.control, &self.status) => {}
+            () = self.follow_endpoint() => {}
+            () = probes::run(self.me, &self.raft, &self.control, &self.status, &self.changed) => {}
         }
+    }
+
+    /// Records the state of the endpoint, the local proxy through which applications reach the
+    /// primary. A host may have one without a server, and a busy server must not delay the record.
+    async fn follow_endpoint(&self) {
+        loop {
+            self.status.record_endpoint(self.control.endpoint());
+            M::sleep(self.inspection_interval()).await;
+        }
+    }
+
+    /// Scales with the cluster's timing. `renew` is the interval between renewals of a lease.
+    fn inspection_interval(&self) -> Duration {
+        (timing(&self.raft).renew * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
     }
 
     /// Keeps the local server in the role that the replicated state assigns, and its status current
@@ -57,10 +71,6 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
     async fn follow_state(&self) {
         let (_, mut changes) = self.raft.subscribe();
         loop {
-            // The endpoint is the local proxy through which applications reach the primary. A host
-            // may have one without a server. This node's reports tell the leader if the endpoint is
-            // silent or waits for a server.
-            self.status.record_endpoint(self.control.endpoint());
             let state = self.raft.state();
             let server_address = state
                 .spec
@@ -88,9 +98,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             let inspection_interval = if is_swapping {
                 INTERVAL_MIN
             } else {
-                // The inspections scale with the cluster's configured timing. `renew` is the
-                // interval between renewals of a floating IP's lease.
-                (timing(&self.raft).renew * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
+                self.inspection_interval()
             };
 
             let is_redis_unchanged = |newest: &State| newest.redis == state.redis;
@@ -113,19 +121,28 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             return;
         };
 
-        tracing::info!(?order, "this node is changing the role of its local Redis");
-        if M::timeout(2 * ANSWER_TIMEOUT, self.control.change_role(at, order))
-            .await
-            .is_err()
-        {
-            return; // The next inspection follows soon.
+        // A busy server delays each step, and must get no further command of an outdated order.
+        let (_, mut changes) = self.raft.subscribe();
+        let is_redis_unchanged = |newest: &State| newest.redis == state.redis;
+        let change = async {
+            tracing::info!(?order, "this node is changing the role of its local Redis");
+            self.control.change_role(at, order).await;
+        };
+        let has_finished = tokio::select! {
+            biased;
+            () = wait_while_state(&self.raft, &mut changes, is_redis_unchanged) => false,
+            result = M::timeout(REDIS_SILENCE_MAX, change) => result.is_ok(),
+        };
+        if has_finished {
+            self.inspect(state, at).await;
         }
-        self.inspect(state, at).await;
     }
 
+    /// Inspects the server and records the result. While a busy server delays that, the reports
+    /// carry the last observation with its growing age.
     async fn inspect(&self, state: &State, at: SocketAddr) -> Option<RedisObservation> {
         let inspected_at = M::boot_now();
-        let seen = M::timeout(ANSWER_TIMEOUT, self.control.inspect(at))
+        let seen = M::timeout(inspection_timeout(state), self.control.inspect(at))
             .await
             .ok()
             .flatten();
@@ -154,6 +171,15 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
         }
         seen
     }
+}
+
+/// Returns the time after which a server that is not silent, but stays busy, counts as lost. An
+/// inspection has two commands, and each may wait behind a client's slow command.
+fn inspection_timeout(state: &State) -> Duration {
+    let command_timeout = state.spec.as_ref().map(|spec| spec.redis.timeout.0);
+    REDIS_SILENCE_MAX
+        .saturating_add(command_timeout.unwrap_or_default())
+        .min(REDIS_BUSY_MAX)
 }
 
 /// Returns the role change to make now. `is_current` is whether the state is newer than this node's
@@ -238,7 +264,7 @@ mod tests {
             token: Token::new(1, 1),
             since: WallTime(0),
             mode,
-            permit: ANSWER_TIMEOUT,
+            permit: Duration::from_millis(500),
         });
         state
     }

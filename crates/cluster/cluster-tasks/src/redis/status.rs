@@ -18,6 +18,8 @@ pub struct LocalRedisStatus(Arc<Mutex<RedisObservations>>);
 #[derive(Debug, Default)]
 struct RedisObservations {
     server: Option<(BootTime, RedisServerView)>,
+    /// The last time at which the server was found to have been busy.
+    busy_at: Option<BootTime>,
     tracker: ConditionTracker,
     endpoint: RedisEndpointStatus,
     /// The result of the last probe of each server, and the time at which it first occurred.
@@ -36,6 +38,12 @@ impl LocalRedisStatus {
             age: M::boot_now().since(inspected_at),
             ..server
         })
+    }
+
+    /// Whether the server is busy, or has been since `since`.
+    pub(crate) fn was_busy<M: NodeRuntime>(&self, since: BootTime) -> bool {
+        self.latest::<M>()
+            .is_some_and(|server| server.is_busy() || self.known().busy_at >= Some(since))
     }
 
     /// Returns these observations as part of a report. Paths matter only on a host with an
@@ -79,7 +87,15 @@ impl LocalRedisStatus {
             )
         };
         let before = std::mem::replace(&mut known.server, seen.map(|seen| (inspected_at, seen)));
-        before.map(|(_, before)| kind(before)) != seen.map(kind)
+
+        let was_busy = before.is_some_and(|(at, before)| {
+            let age = inspected_at.since(at);
+            RedisServerView { age, ..before }.is_busy()
+        });
+        if was_busy {
+            known.busy_at = Some(inspected_at);
+        }
+        was_busy || before.map(|(_, before)| kind(before)) != seen.map(kind)
     }
 
     /// Forgets the last inspection of the local server.
@@ -98,23 +114,25 @@ impl LocalRedisStatus {
             .record_primary(token, history, at, offset);
     }
 
-    /// Stores the result of a probe that ended at `now`.
+    /// Stores the result of a probe that ended at `now`. Returns whether a failure has ended.
     pub(super) fn record_access(
         &self,
         node: NodeId,
         now: BootTime,
         failure: Option<RedisAccessFailure>,
-    ) {
+    ) -> bool {
         let access = &mut self.known().access;
         let failing = access
             .get(&node)
             .filter(|(_, last)| *last != RedisAccess::Reached);
+        let has_recovered = failing.is_some() && failure.is_none();
         let since = failing.map_or(now, |(since, _)| *since);
         let failed = |cause| RedisAccess::Failed {
             cause,
             lasted: now.since(since),
         };
         access.insert(node, (since, failure.map_or(RedisAccess::Reached, failed)));
+        has_recovered
     }
 
     /// Discards the results for servers that are no longer probed.

@@ -4,6 +4,7 @@
 //! The leader cannot distinguish a lost server from one that is cut off or still loading. So only
 //! an operator may discard a silent server's data in favour of an empty or stale copy.
 
+use super::fitness::is_fit;
 use super::servers::{
     REPLICA_SILENCE_MAX, has_followed, is_at_owner, last_primary_contact, server, servers,
 };
@@ -125,7 +126,7 @@ pub(super) fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
 
 /// Returns the server with the most data. First choice is the last primary, then the most advanced
 /// replica that followed it closely. Next is the last primary's disk, because replicas of a solo
-/// primary are stale.
+/// primary are stale. An unfit successor yields to a fit server that is in step.
 pub(super) fn best(
     view: &View<'_>,
     last: Option<&RedisPrimary>,
@@ -151,9 +152,19 @@ pub(super) fn best(
             is_good,
             kind,
             server.keys,
+            is_fit(view, *node, *server),
             is_at_owner(view, *node),
             Reverse(*node),
         )
     };
-    servers(view).max_by_key(rank)
+    let (node, server) = servers(view).max_by_key(rank)?;
+
+    // The last primary's host does not yield, because a later hand-over keeps all of its data.
+    let must_yield = |last: &&RedisPrimary| node != last.node && !is_fit(view, node, server);
+    let substitute = last.filter(must_yield).and_then(|last| {
+        servers(view)
+            .filter(|other| is_fit(view, other.0, other.1) && is_in_step(view, last, *other))
+            .max_by_key(rank)
+    });
+    Some(substitute.unwrap_or((node, server)))
 }

@@ -5,7 +5,7 @@
 //! `access`.
 
 use crate::evidence::view::View;
-use crate::report::redis_faults::{DISK_FAILS, access_fault};
+use crate::report::redis_faults::access_fault;
 use crate::report::{RedisAccess, RedisServerView, RedisView};
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, NodeId};
@@ -51,8 +51,8 @@ fn obstacle<'r>(
             );
         };
 
-        if server.condition.disk_failing.is_some() {
-            return Some(DISK_FAILS.to_owned());
+        if let Some(fault) = super::fitness::server_fault(server) {
+            return Some(fault.to_owned());
         }
 
         // One surviving host that reaches the server is enough, and the alarm `RedisImpaired` names
@@ -166,6 +166,9 @@ mod tests {
             seen.server.as_mut().unwrap().condition.disk_failing = Some(Duration::ZERO);
         });
         assert!(full.contains("cannot write to its disk"), "{full}");
+
+        let busy = both(|seen| seen.server.as_mut().unwrap().age = Duration::from_secs(2));
+        assert!(busy.contains("is busy"), "{busy}");
 
         let locked_out = both(|seen| {
             let failed = RedisAccess::Failed {

@@ -4,13 +4,11 @@
 //! Only a difference changes the primary: a replica without the fault must exist.
 
 use super::copies;
-use super::servers::{follows_closely, server, servers};
-use crate::evidence::contact::Contact;
+use super::fitness::is_fit;
+use super::servers::{follows_closely, last_busy, owner_access, owner_contact, server, servers};
 use crate::evidence::view::View;
 use crate::feedback::notice::Alarm;
-use crate::report::{
-    NodeReport, RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments,
-};
+use crate::report::{RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments};
 use std::time::Duration;
 use twinsite_model::released_text::RedisSwitchKind;
 use twinsite_model::{DisabledRule, NodeId, RedisPrimary, RedisSwitch};
@@ -26,39 +24,14 @@ fn takeover_delay(view: &View<'_>) -> Duration {
     view.timing.detection_unit().max(Duration::from_secs(1))
 }
 
-/// Returns the contact with the first floating IP's owner, where the meetings are.
-pub(super) fn owner_contact<'v>(view: &View<'v>) -> Contact<&'v NodeReport> {
-    let owner = view
-        .spec
-        .floating_ips
-        .first()
-        .and_then(|ip| view.owner(&ip.name));
-    owner.map_or(Contact::Silent, |owner| view.contact(owner.node))
-}
-
-/// Returns the result of the probes from the owner's host to a server; `None` if it is unknown.
-fn owner_access(view: &View<'_>, node: NodeId) -> Option<RedisAccess> {
-    owner_contact(view)
-        .heard()?
-        .redis
-        .access
-        .get(&node)
-        .copied()
-}
-
+/// Whether the owner's probes of a server have failed for long enough, while it was not busy.
 fn is_unreached(view: &View<'_>, node: NodeId) -> bool {
+    let delay = takeover_delay(view);
+    let was_busy = last_busy(view, node).is_some_and(|at| view.now < at + delay);
     match owner_access(view, node) {
-        Some(RedisAccess::Failed { lasted, .. }) => lasted >= takeover_delay(view),
+        Some(RedisAccess::Failed { lasted, .. }) => lasted >= delay && !was_busy,
         Some(RedisAccess::Reached) | None => false,
     }
-}
-
-/// Whether a server has no known fault that would make it an impaired primary. Memory does not
-/// count, because all servers hold the same data.
-pub(super) fn is_fit(view: &View<'_>, node: NodeId, server: RedisServerView) -> bool {
-    let is_reached = !matches!(owner_access(view, node), Some(RedisAccess::Failed { .. }));
-    let is_fit = is_reached && server.condition.disk_failing.is_none();
-    DisabledRule::RedisSuccessorUnchecked.hook(is_fit, true)
 }
 
 /// Whether a replica may replace a running primary without a hand-over.
@@ -172,7 +145,8 @@ pub(super) fn is_forced(
 /// operator's choice.
 fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
     let primary = view.state.redis.usable()?;
-    server(view, primary.node).filter(|seen| seen.incarnation == primary.incarnation)?;
+    server(view, primary.node)
+        .filter(|seen| seen.incarnation == primary.incarnation && !seen.is_busy())?;
     owner_access(view, primary.node).filter(|access| *access != RedisAccess::Reached)?;
     let reached =
         servers(view).filter(|(node, _)| owner_access(view, *node) == Some(RedisAccess::Reached));

@@ -1,7 +1,8 @@
 //! Compares the servers of the managed Redis, as their nodes report them.
 
+use crate::evidence::contact::Contact;
 use crate::evidence::view::View;
-use crate::report::{RedisRole, RedisServerView};
+use crate::report::{NodeReport, REDIS_SILENCE_MAX, RedisAccess, RedisRole, RedisServerView};
 use std::time::Duration;
 use twinsite_model::{BootTime, NodeId, RedisPrimary};
 
@@ -9,10 +10,52 @@ use twinsite_model::{BootTime, NodeId, RedisPrimary};
 /// (`min-replicas-max-lag`).
 pub(super) const REPLICA_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// Returns a node's Redis server from its fresh report.
+/// Returns a node's Redis server from its fresh report. A busy server counts only if it is the
+/// primary: any other may hang, or may still run an earlier role change.
 pub(super) fn server(view: &View<'_>, node: NodeId) -> Option<RedisServerView> {
     view.spec.redis_server(node)?;
-    view.contact(node).heard()?.redis.server
+    let server = view.contact(node).heard()?.redis.server?;
+
+    let primary = view.state.redis.primary.as_ref();
+    let is_primary = primary
+        .is_some_and(|primary| (primary.node, primary.incarnation) == (node, server.incarnation));
+    (is_primary || !server.is_busy()).then_some(server)
+}
+
+/// Returns the last time at which a server was busy, which is now if it still is.
+pub(super) fn last_busy(view: &View<'_>, node: NodeId) -> Option<BootTime> {
+    if server(view, node)?.is_busy() {
+        return Some(view.now);
+    }
+    Some(view.leader_term.reports.redis_busy.get(&node)?.end)
+}
+
+/// Whether a planned switch should wait for the primary's slow command, whose reply could miss its
+/// permit. A primary that stays busy can still be moved.
+pub(super) fn awaits_slow_command(view: &View<'_>, primary: &RedisPrimary) -> bool {
+    let period = view.leader_term.reports.redis_busy.get(&primary.node);
+    server(view, primary.node).is_some_and(|server| server.is_busy())
+        && period.is_some_and(|period| view.now < period.start + REDIS_SILENCE_MAX)
+}
+
+/// Returns the contact with the first floating IP's owner, where the meetings are.
+pub(super) fn owner_contact<'v>(view: &View<'v>) -> Contact<&'v NodeReport> {
+    let owner = view
+        .spec
+        .floating_ips
+        .first()
+        .and_then(|ip| view.owner(&ip.name));
+    owner.map_or(Contact::Silent, |owner| view.contact(owner.node))
+}
+
+/// Returns the result of the probes from the owner's host to a server; `None` if it is unknown.
+pub(super) fn owner_access(view: &View<'_>, node: NodeId) -> Option<RedisAccess> {
+    owner_contact(view)
+        .heard()?
+        .redis
+        .access
+        .get(&node)
+        .copied()
 }
 
 pub(super) fn servers<'v>(

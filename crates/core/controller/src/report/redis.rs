@@ -4,12 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::{NodeId, RedisIncarnation, Token};
 
+/// Time for which a node waits for each reply of its connected server. Redis is silent for the
+/// first five seconds of a script, and then replies `BUSY`.
+pub const REDIS_SILENCE_MAX: Duration = Duration::from_millis(5_500);
+/// Longest wait for a server that replies `BUSY`. Its replicas must still be in step afterwards.
+pub const REDIS_BUSY_MAX: Duration = Duration::from_secs(20);
+/// A server is busy while its last observation is older. A node inspects its server at least four
+/// times a second.
+const OBSERVATION_AGE_MAX: Duration = Duration::from_millis(750);
+
 /// A node's observations of the managed Redis.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RedisView {
     /// State of the node's endpoint.
     pub endpoint: EndpointView,
-    /// The node's Redis server, if it responds and has loaded all of its data.
+    /// The node's Redis server, if it responds or is busy, and has loaded all of its data.
     pub server: Option<RedisServerView>,
     /// Reason why the node's Redis server is unusable, with the remedy.
     pub server_error: Option<String>,
@@ -77,11 +86,18 @@ pub struct RedisServerView {
     pub condition: RedisCondition,
 }
 
+impl RedisServerView {
+    /// Whether the server keeps its node waiting for a reply. This observation may be outdated.
+    pub fn is_busy(&self) -> bool {
+        self.age > OBSERVATION_AGE_MAX
+    }
+}
+
 /// The properties of a Redis server that its node derives from several observations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RedisCondition {
     /// Time for which the server has been unable to write to its disk. A primary then rejects
-    /// writes.
+    /// writes. Zero after the fault, until the append-only file is repaired.
     pub disk_failing: Option<Duration>,
     /// The server's memory, compared with `maxmemory`.
     pub memory: RedisMemory,

@@ -23,14 +23,20 @@ pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -
         .usable()
         .is_some_and(|primary| primary.node == node);
     let disk = server.condition.disk_failing.map(|_| DISK_FAILS.to_owned());
-    let hosts = reports.iter().filter_map(|report| {
-        host_fault(
-            spec.node(report.node)?.name.as_str(),
-            &report.redis,
-            node,
-            is_primary,
-        )
-    });
+
+    // All probes of a busy server fail, so they prove no fault of a host.
+    let busy = server.is_busy().then(|| BUSY.to_owned());
+    let hosts = reports
+        .iter()
+        .filter(|_| !server.is_busy())
+        .filter_map(|report| {
+            host_fault(
+                spec.node(report.node)?.name.as_str(),
+                &report.redis,
+                node,
+                is_primary,
+            )
+        });
 
     let (exhausted, low) = match server.condition.memory {
         RedisMemory::Sufficient => (None, None),
@@ -39,13 +45,15 @@ pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -
     };
     disk.into_iter()
         .chain(exhausted)
+        .chain(busy)
         .chain(hosts)
         .chain(low)
         .collect()
 }
 
-pub(crate) const DISK_FAILS: &str = "it cannot write to its disk; free space in its `dir`, then \
-     send it `BGREWRITEAOF`, and see `journalctl -u redis-server@twinsite`";
+pub(crate) const DISK_FAILS: &str = "it cannot write to its disk, or its append-only file is not \
+     repaired yet; free space in its `dir`, and see `journalctl -u redis-server@twinsite`";
+pub(crate) const BUSY: &str = "it is busy or hangs; look for slow commands with `SLOWLOG GET`";
 const MEMORY_EXHAUSTED: &str = "it has reached `maxmemory` and rejects writes; raise \
      `maxmemory` on all servers, or delete keys";
 const MEMORY_LOW: &str = "it is close to `maxmemory`, where it evicts keys or rejects writes; \

@@ -1,6 +1,7 @@
 //! The managed Redis: two primaries are never in use together, and the server with the most data
 //! takes over.
 
+mod busy;
 mod copies;
 mod impaired;
 
@@ -23,6 +24,8 @@ pub(crate) struct Servers {
     known: BTreeMap<NodeId, RedisServerView>,
     /// Servers whose process has exited.
     dead: BTreeSet<NodeId>,
+    /// Servers that keep their node waiting, which then reports its last observation.
+    busy: BTreeSet<NodeId>,
     /// Age of the newest write that a linked replica has.
     behind: Duration,
     /// Whether replication is broken.
@@ -59,6 +62,9 @@ impl Servers {
         let lasted = Duration::from_secs(60);
         let mut seen = self.reconcile(node, state);
         if let Some(server) = &mut seen.server {
+            if self.busy.contains(&node) {
+                server.age = Duration::from_secs(1);
+            }
             server.condition.disk_failing = self.full_disks.contains(&node).then_some(lasted);
             if server.part == (RedisRole::Replica { linked: true }) {
                 self.linked_at.insert(node, now);
@@ -70,7 +76,9 @@ impl Servers {
             }
         }
 
-        let reaches = |server: NodeId| !self.unreached.contains(&(node, server));
+        let reaches = |server: NodeId| {
+            !self.unreached.contains(&(node, server)) && !self.busy.contains(&server)
+        };
         let failed = RedisAccess::Failed {
             cause: RedisAccessFailure::Connection,
             lasted,
@@ -111,7 +119,11 @@ impl Servers {
             .filter(|switch| switch.fenced)
             .and_then(|switch| switch.to);
 
-        let hands_over = if self.unlinked { None } else { hands_over };
+        let hands_over = if self.unlinked || !self.busy.is_empty() {
+            None
+        } else {
+            hands_over
+        };
         let leads = hands_over.filter(|to| self.is_primary(*to) && !self.outdated.contains(to));
         let leads = leads.or(redis.primary.as_ref().map(|primary| primary.node));
         let followed = leads.filter(|node| self.is_primary(*node) && !self.unlinked);
@@ -137,7 +149,7 @@ impl Servers {
             }
         };
 
-        if self.outdated.contains(&node) {
+        if self.outdated.contains(&node) || self.busy.contains(&node) {
             return RedisView {
                 endpoint,
                 server: Some(*server),

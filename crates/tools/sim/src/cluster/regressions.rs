@@ -1,6 +1,7 @@
 //! Situations that random seeds once found. Each test injects its own faults, and asserts that its
 //! situation occurred.
 
+use super::faults::kinds::ManagedRedisFault;
 use super::faults::obstacles::Obstacle;
 use super::plan::Plan;
 use super::report::Run;
@@ -92,6 +93,50 @@ fn a_lost_call_ends_with_its_partition() {
             });
         },
     );
+}
+
+fn freeze_redis(cluster: &SimulationRun, place: usize, frozen: bool) {
+    let managed = cluster.managed.as_ref().unwrap();
+    managed.freeze(place, ManagedRedisFault::ServerHangs, frozen);
+}
+
+#[test]
+fn a_slow_redis_stays_primary_and_a_hung_one_is_replaced() {
+    check(Plan::fixed(&[1, 3, 5]).with_managed_redis(), |cluster| {
+        let (_, primary, _) = cluster.wait_for_pair().unwrap();
+        let token = |cluster: &SimulationRun| cluster.leader_state().unwrap().redis.token();
+        let before = token(cluster);
+        for frozen in [true, false] {
+            freeze_redis(cluster, primary, frozen);
+            cluster.run_with_requests(Executor::now() + 5_000 * MS);
+        }
+        assert_eq!(token(cluster), before);
+
+        freeze_redis(cluster, primary, true);
+        cluster.wait_for("another primary", 6_500 * MS, |cluster| {
+            token(cluster) != before
+        });
+    });
+}
+
+#[test]
+fn a_stopping_node_hands_a_slow_redis_over_without_loss() {
+    check(Plan::fixed(&[1, 3, 5]).with_managed_redis(), |cluster| {
+        let (_, primary, replica) = cluster.wait_for_pair().unwrap();
+        freeze_redis(cluster, primary, true);
+        cluster.nodes[primary].end();
+        cluster.run_with_requests(Executor::now() + 5_000 * MS);
+        freeze_redis(cluster, primary, false);
+        cluster.wait_for("a change of the primary", 10_000 * MS, |cluster| {
+            cluster
+                .leader_state()
+                .is_some_and(|state| !state.redis.moves.is_empty())
+        });
+
+        let state = cluster.leader_state().unwrap();
+        let change = state.redis.moves.back().unwrap();
+        assert_eq!((change.to, change.loss), (cluster.nodes[replica].id, None));
+    });
 }
 
 /// The reports about the Redis servers take longer than a heartbeat interval, while the quorum is

@@ -1,10 +1,13 @@
 //! Inspecting a Redis server and changing its replication role, for the code that chooses the
 //! primary.
 
+mod repair;
+
 use super::connection::{StoreConnection, reason};
 use super::server::RedisServer;
 use crate::store::StoreDownReason;
 use redis::aio::MultiplexedConnection;
+use repair::FileRepair;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,10 +19,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 const LAG_MAX: u64 = 3;
 /// Time that a primary waits for its replica to catch up in a hand-over, in milliseconds.
 const HAND_OVER_TIMEOUT: u64 = 2_000;
-/// Bounds of the pause between two retries of a failed rewrite. Each retry forks the server, so the
-/// pause doubles.
-const REWRITE_PAUSE_MIN: Duration = Duration::from_secs(2);
-const REWRITE_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Pause before a command is repeated that the server rejected during a script.
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A server's status, as reported by `INFO`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -53,10 +54,21 @@ pub struct RedisServerInfo {
     /// Whether a failed rewrite is the only sign of a replica's disk fault, and no other rewrite is
     /// running.
     pub needs_rewrite: bool,
+    /// Whether the append-only file is enabled.
+    pub has_file: bool,
+    /// Whether the last write to that file failed.
+    pub write_failed: bool,
+    /// Whether a rewrite of that file is running.
+    pub rewrites: bool,
+    /// Number of commands that the server has rejected because of its disk.
+    pub disk_rejections: u64,
+    /// Whether a disk fault may have damaged the file, and no rewrite has replaced it. Only
+    /// [`RedisAdmin::examine`] sets it.
+    pub file_damaged: bool,
     /// Used memory as a percentage of `maxmemory`; 0 without a limit.
     pub memory_percent: u64,
-    /// Whether the server rejected a write for lack of memory. Only [`RedisAdmin::examine`] sets
-    /// it.
+    /// Whether the server rejected a write for lack of memory. [`RedisAdmin::inspect`] does not
+    /// set it.
     pub out_of_memory: bool,
     /// Number of keys in all databases.
     pub keys: u64,
@@ -77,7 +89,6 @@ impl RedisServerInfo {
         let mut used = 0;
         let mut uncounted = 0;
         let mut limit = 0;
-        let mut rewrites = false;
         let mut rewrite_scheduled = false;
 
         let mut rewrite_failed = false;
@@ -103,11 +114,15 @@ impl RedisServerInfo {
                 "used_memory" => used = number(),
                 "mem_not_counted_for_evict" => uncounted = number(),
                 "maxmemory" => limit = number(),
-                "aof_enabled" => seen.persistent = value == "1",
-                "aof_rewrite_in_progress" => rewrites = value != "0",
+                "aof_enabled" => seen.has_file = value == "1",
+                "aof_rewrite_in_progress" => seen.rewrites = value != "0",
                 "aof_rewrite_scheduled" => rewrite_scheduled = value != "0",
                 "aof_last_bgrewrite_status" => rewrite_failed = value != "ok",
-                "aof_last_write_status" => seen.disk_fails = value != "ok",
+                "aof_last_write_status" => seen.write_failed = value != "ok",
+                "errorstat_MISCONF" => {
+                    let count = field("count").and_then(|count| count.parse().ok());
+                    seen.disk_rejections = count.unwrap_or(0);
+                }
                 "role" => seen.leads = value == "master",
                 "master_host" => host = value.parse::<IpAddr>().ok(),
                 "master_port" => port = value.parse::<u16>().ok(),
@@ -151,11 +166,11 @@ impl RedisServerInfo {
             .checked_div(limit)
             .unwrap_or(0);
         seen.needs_rewrite =
-            seen.persistent && rewrite_failed && !(seen.leads || seen.disk_fails || rewrites);
+            seen.has_file && rewrite_failed && !(seen.leads || seen.write_failed || seen.rewrites);
 
         // After a full copy, a replica has no file until a rewrite succeeds.
-        seen.disk_fails = seen.persistent && (seen.disk_fails || (rewrite_failed && !seen.leads));
-        seen.persistent &= !rewrites && !rewrite_scheduled && !rewrite_failed;
+        seen.disk_fails = seen.has_file && (seen.write_failed || (rewrite_failed && !seen.leads));
+        seen.persistent = seen.has_file && !seen.rewrites && !rewrite_scheduled && !rewrite_failed;
         seen
     }
 }
@@ -193,15 +208,16 @@ pub fn version_warning<'a>(
 }
 
 /// An administrative connection to a server. It stays open, so that the server's exit is noticed
-/// immediately.
+/// immediately, and so that a cancelled command runs before the next one.
+///
+/// A call waits for as long as the server replies `BUSY`, so the caller must limit its time.
 pub struct RedisAdmin {
     server: RedisServer,
     /// The address at which other servers reach this one.
     at: SocketAddr,
     response_timeout: Duration,
     live: Mutex<Option<Arc<StoreConnection>>>,
-    /// Time of the last retry of a rewrite, and the pause after it.
-    rewrite_retry: Mutex<Option<(Instant, Duration)>>,
+    repair: Mutex<FileRepair>,
 }
 
 impl RedisAdmin {
@@ -212,11 +228,11 @@ impl RedisAdmin {
             at,
             response_timeout: ANSWER_TIMEOUT,
             live: Mutex::default(),
-            rewrite_retry: Mutex::default(),
+            repair: Mutex::default(),
         }
     }
 
-    /// Sets the response timeout. The default suits a server on the same host.
+    /// Sets the response timeout. The default suits an idle server on the same host.
     #[must_use]
     pub fn with_response_timeout(self, response_timeout: Duration) -> Self {
         Self {
@@ -234,14 +250,28 @@ impl RedisAdmin {
         Ok(live.insert(opened).connection.clone())
     }
 
+    /// Sends a command, and repeats it while the server rejects it during a script.
+    async fn send<T: redis::FromRedisValue>(
+        &self,
+        words: &[&str],
+    ) -> Result<redis::RedisResult<T>, StoreDownReason> {
+        let mut connection = self.connection().await?;
+        let mut command = redis::cmd(words[0]);
+        command.arg(&words[1..]);
+        loop {
+            match command.query_async(&mut connection).await {
+                Err(error) if error.code() == Some("BUSY") => {}
+                answer => return Ok(answer),
+            }
+            tokio::time::sleep(BUSY_PAUSE).await;
+        }
+    }
+
     async fn run_command<T: redis::FromRedisValue>(
         &self,
         words: &[&str],
     ) -> Result<T, StoreDownReason> {
-        let mut connection = self.connection().await?;
-        let mut command = redis::cmd(words[0]);
-        command.arg(&words[1..]);
-        let answer = command.query_async(&mut connection).await;
+        let answer = self.send(words).await?;
         if answer.is_err() {
             // Drop the connection, so that the next call reconnects and diagnoses the failure.
             *self.live.lock().await = None;
@@ -256,9 +286,8 @@ impl RedisAdmin {
         ))
     }
 
-    /// Returns the server's status, and tests whether it would accept a write. Retries a replica's
-    /// failed rewrite.
-    pub async fn examine(&self) -> Result<RedisServerInfo, StoreDownReason> {
+    /// Returns the server's status, and tests whether it would accept a write.
+    pub async fn test_write(&self) -> Result<RedisServerInfo, StoreDownReason> {
         let mut seen = self.inspect().await?;
         if seen.partial || seen.hands_over {
             return Ok(seen); // A hand-over blocks writes.
@@ -279,36 +308,25 @@ impl RedisAdmin {
             _ => {}
         }
 
-        if self.is_rewrite_due(&seen, Instant::now()).await {
-            self.rejection(&["BGREWRITEAOF"]).await?;
-        }
         Ok(seen)
     }
 
-    /// Whether to retry a rewrite now. Redis reports a failed rewrite until another one succeeds,
-    /// but never repeats a manual one, and delays automatic ones by up to an hour.
-    async fn is_rewrite_due(&self, seen: &RedisServerInfo, now: Instant) -> bool {
-        let mut last = self.rewrite_retry.lock().await;
-        last.take_if(|_| !seen.disk_fails);
-        let is_due = seen.needs_rewrite && last.is_none_or(|(at, pause)| now >= at + pause);
-        if is_due {
-            *last = Some((
-                now,
-                last.map_or(REWRITE_PAUSE_MIN, |(_, pause)| {
-                    REWRITE_PAUSE_MAX.min(2 * pause)
-                }),
-            ));
+    /// Like [`Self::test_write`], and also repairs the append-only file after a disk fault.
+    pub async fn examine(&self) -> Result<RedisServerInfo, StoreDownReason> {
+        let mut seen = self.test_write().await?;
+
+        let mut repair = self.repair.lock().await;
+        let is_due = repair.observe(&seen, Instant::now());
+        if is_due && self.rejection(&["BGREWRITEAOF"]).await?.is_none() {
+            repair.record_rewrite();
         }
-        is_due
+        seen.file_damaged = repair.is_pending();
+        Ok(seen)
     }
 
     /// Runs a command, and returns the error code if the server rejects it.
     async fn rejection(&self, words: &[&str]) -> Result<Option<String>, StoreDownReason> {
-        let mut connection = self.connection().await?;
-        let answer = redis::cmd(words[0])
-            .arg(&words[1..])
-            .exec_async(&mut connection)
-            .await;
+        let answer = self.send::<()>(words).await?;
         let Err(error) = answer else { return Ok(None) };
         if let Some(code) = error.code() {
             return Ok(Some(code.to_owned()));
@@ -440,6 +458,8 @@ mod tests {
             version: "Valkey 8.1".to_owned(),
             memory_percent: 90,
             persistent: true,
+            has_file: true,
+            write_failed: true,
             disk_fails: true,
             history: 254,
             ..RedisServerInfo::default()
@@ -453,40 +473,6 @@ mod tests {
             .disk_fails
         };
         assert!(fails("slave") && !fails("master"));
-    }
-
-    /// A rewrite needs space, so it could make a primary reject writes.
-    #[tokio::test]
-    async fn rewrites_back_off_and_spare_primaries_and_full_disks() {
-        let server = RedisServer::new("redis://127.0.0.1:1", None).unwrap();
-        let admin = RedisAdmin::new(server, ([127, 0, 0, 1], 1).into());
-        let start = Instant::now();
-        let failed = |more| {
-            RedisServerInfo::read(&format!(
-                "aof_enabled:1\naof_last_bgrewrite_status:err\n{more}"
-            ))
-        };
-
-        for more in [
-            "role:master",
-            "aof_last_write_status:err",
-            "aof_rewrite_in_progress:1",
-            "aof_enabled:0",
-        ] {
-            assert!(!admin.is_rewrite_due(&failed(more), start).await, "{more}");
-        }
-
-        let seen = failed("aof_rewrite_scheduled:1");
-        let mut retries = Vec::new();
-        for second in 0..200 {
-            if admin
-                .is_rewrite_due(&seen, start + Duration::from_secs(second))
-                .await
-            {
-                retries.push(second);
-            }
-        }
-        assert_eq!(retries, [0, 2, 6, 14, 30, 62, 122, 182]);
     }
 
     #[test]

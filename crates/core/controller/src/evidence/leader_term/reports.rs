@@ -3,6 +3,7 @@
 use super::restarts::RestartHistory;
 use crate::report::{NodeReport, RedisServerView, report_freshness, report_interval};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, NodeId, RedisIncarnation, Timing};
 
 /// The reports that a leader has received in its term.
@@ -17,6 +18,8 @@ pub(crate) struct ReportLog {
     pub(crate) tunnels_at: BTreeMap<NodeId, BootTime>,
     /// The last observation of each Redis server, with a lower bound on its time.
     redis_servers: BTreeMap<NodeId, (BootTime, RedisServerView)>,
+    /// The last period in which each node reported its Redis server as busy.
+    pub(crate) redis_busy: BTreeMap<NodeId, Range<BootTime>>,
     /// Start and end of the last gap in each node's reports.
     report_gaps: BTreeMap<NodeId, (BootTime, BootTime)>,
     /// Time at which each node last reported the end of a fault that kept it from serving.
@@ -68,8 +71,16 @@ impl ReportLog {
         }
         if let Some(server) = report.redis.server {
             let observed_at = self.earliest_send_time(now, timing, report.node) - server.age;
-            self.redis_servers
+            let before = self
+                .redis_servers
                 .insert(report.node, (observed_at, server));
+
+            let was_busy = before.is_some_and(|(_, before)| before.is_busy());
+            if was_busy && let Some(period) = self.redis_busy.get_mut(&report.node) {
+                period.end = now;
+            } else if server.is_busy() {
+                self.redis_busy.insert(report.node, now..now);
+            }
         }
 
         self.reports.insert(report.node, (now, report));

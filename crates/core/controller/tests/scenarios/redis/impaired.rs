@@ -3,7 +3,7 @@
 use super::{managed, mode, primary};
 use crate::cluster::{Cluster, GRA_1, SBG_1, SBG_2, move_request};
 use std::time::Duration;
-use twinsite_controller::report::RedisMemory;
+use twinsite_controller::report::{RedisMemory, RedisProgress};
 use twinsite_controller::{Alarm, Notice, OperatorAction};
 use twinsite_model::{MoveKind, MoveTarget, NodeId, RedisMode};
 
@@ -88,6 +88,61 @@ fn a_switch_to_a_replica_with_a_full_disk_is_refused() {
     cluster.run(Duration::from_secs(1));
     cluster.request(switch()).unwrap();
     cluster.run_until("the replica", |cluster| is_primary(cluster, SBG_1));
+}
+
+#[test]
+fn an_unfit_replica_replaces_only_a_primary_that_is_gone() {
+    for has_full_disk in [true, false] {
+        let mut cluster = apart();
+        if has_full_disk {
+            cluster.redis.full_disks.insert(GRA_1);
+        } else {
+            cluster.redis.unreached.insert((GRA_1, GRA_1));
+        }
+        cluster.run(Duration::from_secs(1));
+        let before = primary(&cluster);
+        let switch = || OperatorAction::SwitchRedis {
+            to: GRA_1,
+            why: "asked by anna".to_owned(),
+        };
+        cluster.request(switch()).unwrap_err();
+
+        // The primary's node stops, and its server keeps running.
+        cluster.emptied.insert(SBG_1);
+        cluster.run(MINUTE / 10);
+        cluster.silent.insert(SBG_1);
+        cluster.run(MINUTE / 4);
+        cluster.request(switch()).unwrap_err();
+        assert_eq!(primary(&cluster), before);
+        assert!(
+            !cluster
+                .notices
+                .contains(&Notice::AlarmRaised(Alarm::RedisMissing))
+        );
+
+        cluster.redis.dead.insert(SBG_1);
+        cluster.redis.unreached.insert((GRA_1, SBG_1));
+        cluster.run_until("the last resort", |cluster| is_primary(cluster, GRA_1));
+    }
+}
+
+#[test]
+fn a_restarted_primary_precedes_an_unfit_replica_only_with_its_data() {
+    for (keys, expected) in [(10, GRA_1), (0, SBG_1)] {
+        let mut cluster = managed();
+        let (_, token) = primary(&cluster).unwrap();
+        cluster.redis.full_disks.insert(SBG_1);
+        cluster.run(Duration::from_secs(1));
+        cluster.redis.dead.insert(GRA_1);
+        cluster.run(Duration::from_secs(2));
+
+        cluster.redis.restart(GRA_1, keys);
+        let behind = Duration::from_secs(4);
+        let restarted = cluster.redis.known.get_mut(&GRA_1).unwrap();
+        restarted.condition.progress = Some(RedisProgress { token, behind });
+        cluster.run_until("a change", |cluster| changes(cluster) > 0);
+        assert_eq!(cluster.core.state.redis.moves[0].to, expected);
+    }
 }
 
 #[test]

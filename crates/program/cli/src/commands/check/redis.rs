@@ -28,7 +28,7 @@ pub(super) async fn check_redis(loaded: &HostConfig, network: bool) -> Findings 
         };
 
         let inspected =
-            tokio::time::timeout(TIMEOUT, RedisAdmin::new(server, spec.address).examine()).await;
+            tokio::time::timeout(TIMEOUT, RedisAdmin::new(server, spec.address).test_write()).await;
         let place = format!("the Redis beside {} ({})", spec.node, spec.address);
         let why = match inspected.unwrap_or(Err(StoreDownReason::ResponseTimeout)) {
             Ok(seen) => {

@@ -8,9 +8,16 @@ use crate::commands::outcome::{done, node_id};
 use crate::error::{CliError, Exit};
 use crate::{format, output};
 use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use twinsite_api::convert::redis_loss;
-use twinsite_api::v1;
+use twinsite_api::{Client, v1};
+use twinsite_model::Revision;
 use twinsite_rooms::version_warning;
+
+/// Time allowed for a switch, which may wait for a busy primary, and the pause between two queries.
+const SWITCH_TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs `twinsite redis`.
 pub(crate) async fn run(command: &RedisSubcommand) -> Result<Exit, CliError> {
@@ -24,11 +31,53 @@ async fn switch(arguments: &RedisSwitchArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
     let node = node_id(&client, &arguments.node).await?;
     let revision = client.switch_redis(node, &arguments.reason).await?;
-    done(
-        &arguments.client,
-        revision,
-        &format!("the Redis beside {} becomes primary", arguments.node),
-    )
+
+    let redis = wait_for_switch(&client, revision).await?;
+    let primary = redis.primary.unwrap_or_default();
+    if primary.node != node.0 {
+        return Err(CliError::Refused(format!(
+            "the Redis beside {} did not take over, and the primary is beside {}; see `twinsite \
+             redis show`",
+            arguments.node, primary.node_name
+        )));
+    }
+
+    let text = format!("the Redis beside {} is primary", primary.node_name);
+    done(&arguments.client, revision, &text)
+}
+
+/// Returns the state after the end of the switch that began at `revision`.
+async fn wait_for_switch(client: &Client, revision: Revision) -> Result<v1::Redis, CliError> {
+    let deadline = Instant::now() + SWITCH_TIMEOUT;
+    loop {
+        // The switch outlasts a change of the leader, so a failed query is repeated.
+        let error = match client.state().await {
+            Ok(answer) => {
+                let redis = answer
+                    .state
+                    .and_then(|state| state.redis)
+                    .unwrap_or_default();
+                if answer.revision >= revision.0 && redis.changing.is_none() {
+                    return Ok(redis);
+                }
+                CliError::Refused(
+                    "the switch of the primary Redis has not ended yet; see `twinsite redis show`"
+                        .to_owned(),
+                )
+            }
+            Err(error) => error.into(),
+        };
+
+        if Instant::now() >= deadline {
+            return Err(error);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Whether a change ended at the server process at which it began.
+fn is_abandoned(change: &v1::RedisMove) -> bool {
+    change.from == change.to && change.loss.is_none()
 }
 
 async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
@@ -82,13 +131,18 @@ pub(crate) fn text(redis: &v1::Redis, servers: &[v1::RedisServer], problems: &[S
                 .loss
                 .as_ref()
                 .map(|loss| redis_loss(loss).to_string());
+            let why = if is_abandoned(change) {
+                format!("ABANDONED, the primary stayed (begun: {})", change.why)
+            } else {
+                change.why.clone()
+            };
             table.add_row([
                 format::time(change.began_ms),
                 change.from.clone(),
                 change.to.clone(),
                 format!("{took} ms"),
                 loss.unwrap_or_else(|| "nothing".to_owned()),
-                change.why.clone(),
+                why,
             ]);
         }
         lines.push(table.to_string());
@@ -211,6 +265,7 @@ pub(crate) fn redis_json(redis: &v1::Redis) -> Value {
             "from": change.from,
             "to": change.to,
             "why": change.why,
+            "abandoned": is_abandoned(change),
             "by": change.by,
             "began_ms": change.began_ms,
             "ended_ms": change.ended_ms,

@@ -27,7 +27,7 @@ use twinsite_cluster_tasks::{
     RedisPosition, RedisRoleChange,
 };
 use twinsite_consensus::TokioRuntime;
-use twinsite_controller::report::{RedisAccessFailure, RedisCondition};
+use twinsite_controller::report::{REDIS_SILENCE_MAX, RedisAccessFailure, RedisCondition};
 use twinsite_controller::{RedisRole, RedisServerView, RedisView};
 use twinsite_model::RedisIncarnation;
 use twinsite_node_config::config::NodeConfig;
@@ -36,7 +36,7 @@ use twinsite_rooms::{
     RedisAdmin, RedisCredentials, RedisServer, RedisServerInfo, SecretSource, StoreDownReason,
 };
 
-/// Response timeout of a probe. It equals the endpoint's, so that both judge a slow path alike.
+/// Response timeout of a probe. An endpoint reports a silent server after the same time.
 const PROBE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A probe's connection is closed after this time without use, because its server has left the
 /// specification.
@@ -164,8 +164,11 @@ impl LocalRedisDriver {
         if let Some((_, admin)) = known.as_ref().filter(|(known, _)| *known == at) {
             return Some(Arc::clone(admin));
         }
-        let server = managed(&self.config, at)?;
-        let admin = Arc::new(RedisAdmin::new(server, at));
+
+        // A busy server also delays the login.
+        let mut server = managed(&self.config, at)?;
+        server.connect_timeout = REDIS_SILENCE_MAX;
+        let admin = Arc::new(RedisAdmin::new(server, at).with_response_timeout(REDIS_SILENCE_MAX));
         *known = Some((at, Arc::clone(&admin)));
         Some(admin)
     }
@@ -277,6 +280,7 @@ fn observation(seen: &RedisServerInfo) -> RedisObservation {
         acknowledged: seen.acknowledged,
         persistent: seen.persistent,
         disk_fails: seen.disk_fails,
+        file_damaged: seen.file_damaged,
         memory_percent: seen.memory_percent,
         out_of_memory: seen.out_of_memory,
     }

@@ -28,7 +28,11 @@ impl SimulationRun {
             }
             ManagedRedisFault::ServerHangs | ManagedRedisFault::EndpointHangs => {
                 managed.freeze(place, which, true);
-                self.undo_later(place, FaultRepair::ThawRedis, 3_000 * MS);
+
+                // Some servers must hang for longer than their nodes wait.
+                let is_server = which == ManagedRedisFault::ServerHangs;
+                let duration_max = if is_server { 9_000 * MS } else { 3_000 * MS };
+                self.undo_later(place, FaultRepair::ThawRedis, duration_max);
             }
             ManagedRedisFault::Switched => self.switch_redis(place),
             ManagedRedisFault::Impaired(which) => self.impair_redis(which),

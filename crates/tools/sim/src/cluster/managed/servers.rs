@@ -15,7 +15,7 @@ use twinsite_cluster_tasks::{
     RedisRoleChange,
 };
 use twinsite_consensus::AsyncRuntime;
-use twinsite_controller::report::{RedisAccessFailure, RedisCondition};
+use twinsite_controller::report::{REDIS_SILENCE_MAX, RedisAccessFailure, RedisCondition};
 use twinsite_controller::{RedisRole, RedisServerView};
 use twinsite_model::{NodeId, RedisIncarnation};
 
@@ -220,6 +220,7 @@ impl Server {
             acknowledged: self.good_replicas().max().unwrap_or(0),
             persistent: true,
             disk_fails: self.disk_fails(),
+            file_damaged: false,
             memory_percent: if self.faults.memory_full { 100 } else { 0 },
             out_of_memory: self.faults.memory_full && self.leads,
         })
@@ -572,7 +573,10 @@ pub(crate) struct LocalRedisControl {
 
 impl RedisControl for LocalRedisControl {
     async fn inspect(&self, at: SocketAddr) -> Option<RedisObservation> {
-        self.servers.ask(self.node, at, Server::status).await?
+        let status = self.servers.ask(self.node, at, Server::status);
+        SimRuntime::timeout(REDIS_SILENCE_MAX, status)
+            .await
+            .ok()??
     }
 
     async fn probe(&self, at: SocketAddr) -> Result<RedisPosition, RedisAccessFailure> {
