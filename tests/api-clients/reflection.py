@@ -4,7 +4,9 @@ import os
 import pathlib
 
 import grpc
-from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
+from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
+    ProtoReflectionDescriptorDatabase,
+)
 
 files = (pathlib.Path(name).read_bytes() for name in ("ca.pem", "client.key", "client.pem"))
 options = [("grpc.ssl_target_name_override", os.environ["SERVER_NAME"])]

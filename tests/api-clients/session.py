@@ -2,7 +2,17 @@
 
 The file `go` starts the pauses, and the file `stop` ends them. A `resumed` event ends the program.
 """
-import itertools, json, os, pathlib, queue, sys, threading, time, traceback, uuid
+import itertools
+import json
+import os
+import pathlib
+import queue
+import sys
+import threading
+import time
+import traceback
+import uuid
+
 import grpc
 
 sys.path.append(os.environ["PROTO"])  # The definitions are compiled at import.

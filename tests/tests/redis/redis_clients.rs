@@ -2,13 +2,12 @@
 //! in `tests/redis-clients`.
 #![allow(clippy::print_stdout, reason = "the tests print what they measured")]
 
+use super::program::{Program, ask};
 use super::sentinel::{free_port, redis};
 use serde_json::{Value, json};
-use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::process::Command;
 use std::time::Duration;
 use twinsite_drill::process_name::ProcessName;
 use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
@@ -26,59 +25,6 @@ const LIBRARIES: [&str; 6] = [
 ];
 const CONNECT_REDIS: [&str; 6] = ["6", "7", "8", "9", "10", "11"];
 const PYTHON_VERSIONS: &str = include_str!("../../redis-clients/python-versions.txt");
-
-/// A program that answers each line with one line of JSON.
-struct Program {
-    name: String,
-    child: Child,
-    lines: Receiver<String>,
-}
-
-impl Program {
-    fn start(name: &str, command: &mut Command) -> Self {
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let output = BufReader::new(child.stdout.take().unwrap());
-        let (sender, lines) = channel();
-        std::thread::spawn(move || {
-            output
-                .lines()
-                .map_while(Result::ok)
-                .try_for_each(|line| sender.send(line))
-        });
-
-        Self {
-            name: name.to_owned(),
-            child,
-            lines,
-        }
-    }
-}
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
-}
-
-/// Sends a command to all programs concurrently, and returns their results. Fails if one has ended.
-fn ask(programs: &mut [Program], command: &str) -> Vec<Value> {
-    for program in &mut *programs {
-        drop(writeln!(program.child.stdin.as_mut().unwrap(), "{command}"));
-    }
-    let result = |program: &Program| {
-        let line = program.lines.recv_timeout(SOON);
-        serde_json::from_str(
-            &line.unwrap_or_else(|error| panic!("{}, {command}: {error}", program.name)),
-        )
-        .unwrap()
-    };
-    programs.iter().map(result).collect()
-}
 
 /// Returns the first result of a command that does not meet a condition.
 fn check(

@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: rustfmt, clippy, TypeScript and cargo-deny.
+//! `cargo xtask lint`: rustfmt, clippy, TypeScript, Ruff and cargo-deny.
 
 use crate::error::TaskError;
 use crate::folders::{cargo_home, root, target};
@@ -30,6 +30,7 @@ pub fn run_all() -> Result<(), TaskError> {
     run(&mut clippy(models, &[]))?;
 
     check_scripts()?;
+    check_python()?;
     tools::ensure_cargo_tool(CARGO_DENY)?;
     run(&mut cargo(&[
         "deny",
@@ -86,6 +87,20 @@ fn check_scripts() -> Result<(), TaskError> {
         .args(["-c", check])
         .arg(root().join("tests/media"))
         .current_dir(folder))
+    .map(drop)
+}
+
+/// Lints the Python programs in `tests`.
+fn check_python() -> Result<(), TaskError> {
+    let ruff = target().join("lint/python/bin/ruff");
+    crate::prerequisites::python_requirements("lint").map_err(|why| TaskError::File {
+        path: ruff.clone(),
+        source: std::io::Error::other(why),
+    })?;
+
+    run(Command::new(ruff)
+        .args(["check", "--no-cache", "tests"])
+        .current_dir(root()))
     .map(drop)
 }
 

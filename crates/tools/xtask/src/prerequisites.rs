@@ -59,7 +59,7 @@ pub fn fetch(needs: &BTreeSet<Need>) -> Result<(), TaskError> {
             Need::Debian(..) | Need::SecondProgram => continue,
             Need::NodeJs => ensure_nodejs(),
             Need::Npm(folder) => npm_packages(folder),
-            Need::PythonGrpc => python_grpc(),
+            Need::PythonGrpc => python_requirements("api-clients"),
             Need::PythonRedis => python_redis(),
             Need::MediaWorker => media_worker(),
             Need::DebianRoot => debian_root(),
@@ -93,14 +93,17 @@ fn media_worker() -> Result<(), String> {
     run(&mut build).map(drop).map_err(|error| error.to_string())
 }
 
-fn python_grpc() -> Result<(), String> {
-    python_packages("api-clients", "requirements.txt", |folder, list| {
+/// Installs the `requirements.txt` of a folder in `tests`. Returns the reason on failure.
+pub fn python_requirements(name: &str) -> Result<(), String> {
+    python_packages(name, "requirements.txt", |folder, list| {
         pip_install(folder, &list.lines().collect::<Vec<_>>())
     })
 }
 
-/// Installs each listed version of redis-py into its own folder. Returns the reason on failure.
+/// Installs the frameworks, and each listed version of redis-py into its own folder. Returns the
+/// reason on failure.
 fn python_redis() -> Result<(), String> {
+    python_requirements("redis-clients")?;
     python_packages("redis-clients", "python-versions.txt", |folder, list| {
         list.lines()
             .try_for_each(|version| pip_install(&folder.join(version), &[version]))

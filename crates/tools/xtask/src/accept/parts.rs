@@ -149,8 +149,8 @@ const TEST_GROUPS: [TestGroup; 21] = [
     TestGroup {
         part: Part::Traffic,
         modules: &["redis"],
-        minutes: (3, 30),
-        counts: &[(ROUNDS, 2, 50)],
+        minutes: (5, 45),
+        counts: &[(ROUNDS, 2, 50), ("TWINSITE_HISTORY_SECONDS", 30, 600)],
     },
     once(Part::Rehearsal, &["rehearsal"], 3),
     once(

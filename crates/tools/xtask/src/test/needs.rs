@@ -111,8 +111,13 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
         &[CHROMIUM, FONT, SCRIPT, Npm("browser")],
     ),
     ("redis", &[REDIS]),
+    ("redis::histories", &[IP, NFT]),
     ("redis::logins", &[SOCKET_IO]),
     ("redis::redis_clients", &[Npm("redis-clients"), PythonRedis]),
+    (
+        "redis::workers",
+        &[IP, NFT, Npm("redis-clients"), PythonRedis],
+    ),
     ("rehearsal", &[IP, REDIS]),
     ("rehearsal::drills", &[PYTHON]),
     ("rehearsal::lab", &[NFT, KEEPALIVED, SecondProgram]),

@@ -1,0 +1,227 @@
+//! Records the calls of concurrent clients under faults, and checks that one Redis explains them.
+//!
+//! A seed fixes the faults and each client's commands, but not their timing.
+#![allow(clippy::print_stdout, reason = "the tests print what they checked")]
+
+mod call;
+mod checker;
+mod clients;
+mod faults;
+
+use super::fixture::RedisLab;
+use call::{Call, Command, now, time_of_day};
+use checker::Loss;
+use clients::Clients;
+use fastrand::Rng;
+use faults::{Fault, Kind};
+use serde_json::Value;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+use twinsite_tests::count;
+
+/// Number of answers that each client must get between two faults.
+const ANSWERS_BETWEEN_FAULTS: u64 = 30;
+/// Minimum number of acknowledged writes that no loss excuses, on average for each fault.
+const BINDING_WRITES_MIN: usize = 100;
+/// Maximum share of calls that get an error.
+const ERRORS_MAX_PERCENT: usize = 5;
+/// The interval of a loss of unknown size. A replica that is further behind must not take over.
+const IN_STEP_LAG_MAX: Duration = Duration::from_secs(30);
+
+/// What happened to the cluster while the clients ran.
+#[derive(Default)]
+struct Journal {
+    /// Each fault, with the time until the cluster had recovered.
+    faults: Vec<(Kind, Range<Duration>)>,
+    losses: Vec<Loss>,
+    violations: Vec<String>,
+}
+
+impl Journal {
+    /// Injects the faults one after another.
+    fn record(lab: &mut RedisLab, clients: &Clients, faults: impl Iterator<Item = Fault>) -> Self {
+        let mut journal = Self::default();
+        clients.wait_for_answers(ANSWERS_BETWEEN_FAULTS);
+        let mut primary = lab.settle();
+        let mut known = changes(lab);
+
+        for fault in faults {
+            let began = now();
+            println!("{} primary {primary}, {fault:?}", time_of_day(began));
+            let injected = fault.inject(lab, &primary);
+            journal.violations.extend(injected.err());
+
+            // The leader may notice a short fault only after its end.
+            lab.settle();
+            clients.wait_for_answers(ANSWERS_BETWEEN_FAULTS);
+            primary = lab.settle();
+            journal.faults.push((fault.kind, began..now()));
+
+            // The cluster keeps only its latest changes, so they are read after each fault.
+            let latest = changes(lab);
+            for change in latest.iter().filter(|change| !known.contains(change)) {
+                journal.note_change(fault.kind, change);
+            }
+            known = latest;
+        }
+        journal
+    }
+
+    fn note_change(&mut self, kind: Kind, change: &Value) {
+        let time = |value: &Value| value.as_u64().map(Duration::from_millis);
+        let revoked = time(&change["began_ms"]).unwrap();
+        let appointed = time(&change["ended_ms"]).unwrap();
+        let may_lack = &change["may_lack"];
+        println!(
+            "  {} to {}: primary {}, {}, may lack {may_lack}",
+            time_of_day(revoked),
+            time_of_day(appointed),
+            change["to"],
+            change["why"]
+        );
+
+        if may_lack.is_null() {
+            return;
+        }
+        if !kind.may_lose_writes() {
+            self.violations
+                .push(format!("{kind:?} caused a possible loss: {change}"));
+            return;
+        }
+
+        // The interval ends with the former primary's last use, at the earliest when it is revoked.
+        let interval = time(&may_lack["last_ms"]).unwrap_or(IN_STEP_LAG_MAX);
+        self.losses.push(Loss {
+            since: revoked.saturating_sub(interval),
+            revoked,
+            appointed,
+        });
+    }
+
+    /// Prints the errors by kind of fault. Those of planned changes are violations.
+    fn check_errors(&mut self, history: &[Call]) {
+        for kind in Kind::ALL {
+            let faults: Vec<_> = self
+                .faults
+                .iter()
+                .filter(|(each, _)| *each == kind)
+                .collect();
+            let errors: Vec<_> = history
+                .iter()
+                .filter(|call| !call.is_answered())
+                .filter(|call| {
+                    faults
+                        .iter()
+                        .any(|(_, period)| period.contains(&call.ended))
+                })
+                .collect();
+            println!("{kind:?}: {} times, {} errors", faults.len(), errors.len());
+
+            let Some(first) = errors.first() else {
+                continue;
+            };
+            println!("  such as {first}");
+            if kind.is_planned() {
+                self.violations
+                    .push(format!("{kind:?} caused {} errors", errors.len()));
+            }
+        }
+    }
+
+    /// Prints the counts. A history that proves too little is a violation.
+    fn check_coverage(&mut self, history: &[Call]) {
+        let errors = history.iter().filter(|call| !call.is_answered()).count();
+        let unknown = history.iter().filter(|call| call.is_unknown()).count();
+        let writes = history
+            .iter()
+            .filter(|call| call.is_answered() && call.command != Command::Get);
+        let (excused, binding): (Vec<_>, Vec<_>) =
+            writes.partition(|call| self.losses.iter().any(|loss| loss.covers(call.ended)));
+        println!(
+            "{} faults, {} calls, {} refused, {unknown} unknown; {} writes had to last, and {} \
+             were excused by {} reported losses",
+            self.faults.len(),
+            history.len(),
+            errors - unknown,
+            binding.len(),
+            excused.len(),
+            self.losses.len()
+        );
+
+        let has_enough_writes = binding.len() >= BINDING_WRITES_MIN * self.faults.len();
+        let has_few_errors = errors * 100 <= history.len() * ERRORS_MAX_PERCENT;
+        if self.faults.is_empty() || !has_enough_writes || !has_few_errors {
+            self.violations
+                .push("too little was checked; see the counts".to_owned());
+        }
+    }
+}
+
+/// Returns the latest changes of primary.
+fn changes(lab: &RedisLab) -> Vec<Value> {
+    let shown = lab.show_when("the changes of primary", |shown| {
+        shown["changing"].is_null()
+    });
+    shown["moves"].as_array().unwrap().clone()
+}
+
+fn seeded() -> Rng {
+    let seed = count("TWINSITE_HISTORY_SEED", 1);
+    println!("TWINSITE_HISTORY_SEED={seed}");
+    Rng::with_seed(seed as u64)
+}
+
+/// Records a history under these faults, checks it, and returns it.
+fn checked_history(
+    mut lab: RedisLab,
+    random: &mut Rng,
+    faults: impl Iterator<Item = Fault>,
+) -> Vec<Call> {
+    let clients = Clients::start(&lab, random);
+    let mut journal = Journal::record(&mut lab, &clients, faults);
+    let history = clients.finish();
+
+    journal.check_errors(&history);
+    journal.check_coverage(&history);
+
+    let began = Instant::now();
+    journal
+        .violations
+        .extend(checker::check(&history, &journal.losses));
+    println!("the search took {:.1?}", began.elapsed());
+    assert!(
+        journal.violations.is_empty(),
+        "{}",
+        journal.violations.join("\n\n")
+    );
+    history
+}
+
+mod sample {
+    use super::*;
+
+    #[test]
+    fn the_history_is_linearizable_under_every_fault() {
+        let Some(lab) = RedisLab::start() else { return };
+        let mut random = seeded();
+        let duration = Duration::from_secs(count("TWINSITE_HISTORY_SECONDS", 0) as u64);
+        let began = Instant::now();
+
+        let faults = Fault::schedule(random.fork())
+            .enumerate()
+            .take_while(|(index, _)| *index < Kind::ALL.len() || began.elapsed() < duration)
+            .map(|(_, fault)| fault);
+        checked_history(lab, &mut random, faults);
+    }
+
+    #[test]
+    fn planned_switches_cause_no_error_and_lose_no_job() {
+        let Some(lab) = RedisLab::start() else { return };
+        let switches = std::iter::repeat_n(Fault::SWITCH, count("TWINSITE_ROUNDS", 4));
+
+        let history = checked_history(lab, &mut seeded(), switches);
+        if let Some(failed) = history.iter().find(|call| !call.is_answered()) {
+            panic!("{failed}");
+        }
+    }
+}
