@@ -6,7 +6,6 @@ mod commands;
 mod connection_commands;
 mod counts;
 mod dispatch;
-mod exchange;
 mod frame;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -15,7 +14,6 @@ mod listener;
 mod options;
 mod outbox;
 mod queries;
-mod queue;
 mod refusals;
 mod request;
 mod route;

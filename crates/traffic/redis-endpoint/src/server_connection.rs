@@ -10,18 +10,21 @@
 //! order, so each reply belongs to the oldest sent request, the *awaited* one. A client's *outbox*
 //! writes the replies to that client. The *protocol* is RESP2 or RESP3.
 
+mod exchange;
+mod queue;
+
 use crate::blocking::BlockingCommand;
 use crate::counts::{CommandCounters, RedisEndpointStats, add};
-use crate::exchange::Exchange;
 use crate::frame::Protocol;
 use crate::handshake::{ClientIdentity, Greeting, HandshakeOptions, handshake};
 use crate::options::RedisEndpointOptions;
-use crate::queue::Queue;
 use crate::refusals::RefusalHistory;
 use crate::request::Request;
 use crate::route::Route;
 use crate::scripts::Scripts;
 use crate::stale_cache::StaleCache;
+use exchange::Exchange;
+use queue::Queue;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -34,7 +37,7 @@ use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason, reset_on_close};
 pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(5);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Polling interval for timeouts.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without a server before stale replies are served. A planned change of primary takes less.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 /// The reply to a command that was sent, and must not be repeated.
@@ -45,7 +48,7 @@ const UNKNOWN_OUTCOME: &[u8] =
 pub(crate) type SharedCache = Rc<RefCell<Option<StaleCache>>>;
 
 /// Why a connection is no longer usable.
-pub(crate) enum ServerDisconnect {
+enum ServerDisconnect {
     Failed(StoreDownReason),
     /// The server has owed a reply for too long, or its host is gone.
     TimedOut,
@@ -83,7 +86,7 @@ pub(crate) struct ServerConnection {
     database: u8,
     protocol: Protocol,
     options: Cell<RedisEndpointOptions>,
-    pub(crate) queue: RefCell<Queue>,
+    queue: RefCell<Queue>,
     /// Start and cause of the current outage.
     outage: RefCell<Option<(Instant, String)>>,
     refusals: RefCell<RefusalHistory>,
@@ -144,7 +147,7 @@ impl ServerConnection {
         self.options.set(options);
     }
 
-    pub(crate) fn options(&self) -> RedisEndpointOptions {
+    fn options(&self) -> RedisEndpointOptions {
         self.options.get()
     }
 
@@ -435,7 +438,7 @@ impl ServerConnection {
     }
 
     /// Begins an outage, or updates the cause of the running one. Only a new cause is logged.
-    pub(crate) fn record_outage(&self, text: String) {
+    fn record_outage(&self, text: String) {
         let mut outage = self.outage.borrow_mut();
         if outage.as_ref().is_none_or(|(_, why)| *why != text) {
             tracing::warn!(
@@ -451,14 +454,14 @@ impl ServerConnection {
     }
 
     /// Ends an outage that the connection has outlasted.
-    pub(crate) fn end_outage(&self) {
+    fn end_outage(&self) {
         if let Some((since, _)) = self.outage.take() {
             tracing::info!(database = self.database, after = ?since.elapsed(), "Redis available");
         }
     }
 
     /// Whether the awaited command must be retried after this temporary refusal.
-    pub(crate) fn must_retry(&self, refusal: &[u8]) -> bool {
+    fn must_retry(&self, refusal: &[u8]) -> bool {
         let queue = self.queue.borrow();
         let blocking = queue.awaited().and_then(Request::as_blocking);
         if blocking.is_some_and(BlockingCommand::awaits_lookup) {
@@ -473,7 +476,7 @@ impl ServerConnection {
 
     /// Settles all sent requests after a refusal. Returns false while `replies` lacks some of their
     /// replies.
-    pub(crate) fn requeue_refused(&self, replies: &[u8]) -> bool {
+    fn requeue_refused(&self, replies: &[u8]) -> bool {
         let mut queue = self.queue.borrow_mut();
         let mut repeated = queue.in_flight();
         queue.restart_timeouts_if_blocked();
@@ -493,7 +496,7 @@ impl ServerConnection {
 
     /// Returns the number of outstanding replies for the next batch.
     #[inline]
-    pub(crate) fn awaited_reply_count(&self) -> usize {
+    fn awaited_reply_count(&self) -> usize {
         self.queue
             .borrow()
             .awaited()
@@ -501,7 +504,7 @@ impl ServerConnection {
     }
 
     /// Delivers the replies to commands of one batch.
-    pub(crate) fn deliver_to_awaited_request(
+    fn deliver_to_awaited_request(
         &self,
         answers: &[u8],
         commands: usize,

@@ -8,11 +8,11 @@
 //! A *request* is one client's single command, batch of commands, or transaction. Redis replies in
 //! order, so each reply belongs to the oldest sent request, the *awaited* request.
 
+use super::{POLL_INTERVAL, ServerConnection, ServerDisconnect};
 use crate::frame::Scanner;
 use crate::outbox::ANSWER_BYTES_MAX;
 use crate::refusals::{error_code, is_temporary_refusal};
 use crate::route::{ConnectedRoute, Route, RouteStatus};
-use crate::server_connection::{POLL_INTERVAL, ServerConnection, ServerDisconnect};
 use bytes::{Buf, BytesMut};
 use std::future::poll_fn;
 use std::io;
@@ -29,7 +29,7 @@ use twinsite_rooms::{DEAD_PEER_TIMEOUT, RedisStream, StoreDownReason};
 /// Size of one read.
 const READ_BYTES: usize = 64 * 1024;
 
-pub(crate) struct Exchange<'a> {
+pub(super) struct Exchange<'a> {
     connection: &'a ServerConnection,
     stream: &'a mut RedisStream,
     routes: watch::Receiver<Route>,
@@ -53,7 +53,7 @@ pub(crate) struct Exchange<'a> {
 
 impl<'a> Exchange<'a> {
     /// `to` is the route for which `stream` was opened, and the last route that `routes` has seen.
-    pub(crate) fn new(
+    pub(super) fn new(
         connection: &'a ServerConnection,
         stream: &'a mut RedisStream,
         to: &Route,
@@ -77,7 +77,7 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    pub(crate) async fn run(mut self) -> ServerDisconnect {
+    pub(super) async fn run(mut self) -> ServerDisconnect {
         let mut routes = self.routes.clone();
         let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -22,7 +22,7 @@ const WRITE_BYTES: usize = 256 * 1024;
 
 /// The commands of all clients for one database, in order of arrival.
 #[derive(Default)]
-pub(crate) struct Queue {
+pub(super) struct Queue {
     requests: VecDeque<Request>,
     /// Number of requests sent on the current connection.
     sent: usize,
@@ -33,7 +33,7 @@ pub(crate) struct Queue {
 
 impl Queue {
     /// Queues a request, unless the queue is full.
-    pub(crate) fn push(&mut self, request: Request, bytes_max: usize) -> Result<(), Request> {
+    pub(super) fn push(&mut self, request: Request, bytes_max: usize) -> Result<(), Request> {
         if self.commands >= WAITING_MAX || self.bytes + request.message.len() > bytes_max {
             return Err(request);
         }
@@ -47,7 +47,7 @@ impl Queue {
     }
 
     /// Registers the writer, to be woken when a request arrives.
-    pub(crate) fn register_waker(&mut self, waker: &Waker) {
+    pub(super) fn register_waker(&mut self, waker: &Waker) {
         if self
             .waker
             .as_ref()
@@ -59,7 +59,7 @@ impl Queue {
 
     /// Appends unsent requests to `out`, until it holds `WRITE_BYTES` bytes. A blocking command
     /// travels alone, so that it can continue at another server without changing the order.
-    pub(crate) fn gather(&mut self, out: &mut BytesMut) {
+    pub(super) fn gather(&mut self, out: &mut BytesMut) {
         while out.len() < WRITE_BYTES && !self.is_blocked() {
             let Some(request) = self.requests.get_mut(self.sent) else {
                 return;
@@ -82,27 +82,27 @@ impl Queue {
     }
 
     /// Whether there are unsent requests.
-    pub(crate) fn has_more(&self) -> bool {
+    pub(super) fn has_more(&self) -> bool {
         self.requests.len() > self.sent
     }
 
     /// Whether replies are outstanding.
-    pub(crate) fn is_awaiting(&self) -> bool {
+    pub(super) fn is_awaiting(&self) -> bool {
         self.sent > 0
     }
 
     /// Returns the number of waiting commands.
-    pub(crate) const fn len(&self) -> usize {
+    pub(super) const fn len(&self) -> usize {
         self.commands
     }
 
     /// Returns the bytes of the waiting commands.
-    pub(crate) const fn bytes(&self) -> usize {
+    pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the number of commands that are sent and unanswered.
-    pub(crate) fn in_flight(&self) -> usize {
+    pub(super) fn in_flight(&self) -> usize {
         self.requests
             .iter()
             .take(self.sent)
@@ -111,7 +111,7 @@ impl Queue {
     }
 
     /// Returns the request that the next replies belong to; `None` if no request was sent.
-    pub(crate) fn awaited(&self) -> Option<&Request> {
+    pub(super) fn awaited(&self) -> Option<&Request> {
         if !self.is_awaiting() {
             return None;
         }
@@ -125,7 +125,7 @@ impl Queue {
     /// queue.
     ///
     /// Without a sent request, the replies belong to no command and are ignored.
-    pub(crate) fn answered(&mut self, answers: &[u8], commands: usize) {
+    pub(super) fn answered(&mut self, answers: &[u8], commands: usize) {
         if !self.is_awaiting() {
             return;
         }
@@ -162,7 +162,7 @@ impl Queue {
     }
 
     /// Removes the unsent requests that `is_taken` selects, oldest first.
-    pub(crate) fn take_unsent(&mut self, is_taken: impl Fn(&Request) -> bool) -> Vec<Request> {
+    pub(super) fn take_unsent(&mut self, is_taken: impl Fn(&Request) -> bool) -> Vec<Request> {
         let unsent = self.requests.split_off(self.sent);
         let (taken, kept): (Vec<_>, Vec<_>) = unsent.into_iter().partition(is_taken);
         self.requests.extend(kept);
@@ -175,7 +175,7 @@ impl Queue {
     ///
     /// Redis forgets `WATCH` with the connection, so a key may change unnoticed. The unsent
     /// transactions that watch keys therefore end as conflicts, which clients retry.
-    pub(crate) fn requeue_after_disconnect(
+    pub(super) fn requeue_after_disconnect(
         &mut self,
         may_repeat: impl Fn(&Request) -> bool,
     ) -> Vec<Request> {
@@ -199,7 +199,7 @@ impl Queue {
     ///
     /// A refused command must not run after a later write of its client. Such a client gets the
     /// refusal, as from a direct connection. A published message is no write.
-    pub(crate) fn requeue_refused<'r>(
+    pub(super) fn requeue_refused<'r>(
         &mut self,
         replies: &'r [u8],
     ) -> Option<Vec<(Request, Outcome<'r>)>> {
@@ -241,7 +241,7 @@ impl Queue {
     }
 
     /// Answers the single commands that `answer` can serve, and returns their number.
-    pub(crate) fn answer_early(&mut self, answer: impl Fn(&[u8]) -> Option<Bytes>) -> usize {
+    pub(super) fn answer_early(&mut self, answer: impl Fn(&[u8]) -> Option<Bytes>) -> usize {
         let mut answered = 0;
         for request in &mut self.requests {
             if request.is_single()
@@ -261,12 +261,12 @@ impl Queue {
 
     /// Whether the awaited command is a blocking command.
     #[inline]
-    pub(crate) fn is_blocked(&self) -> bool {
+    pub(super) fn is_blocked(&self) -> bool {
         self.awaited().and_then(Request::as_blocking).is_some()
     }
 
     /// Returns for how long the awaited command may block, if it is a blocking command.
-    pub(crate) fn blocking_time(&self) -> Option<Duration> {
+    pub(super) fn blocking_time(&self) -> Option<Duration> {
         self.awaited()?
             .as_blocking()
             .map(BlockingCommand::longest_wait)
@@ -274,7 +274,7 @@ impl Queue {
 
     /// The time at or behind a blocking command counts for no timeout.
     #[inline]
-    pub(crate) fn restart_timeouts_if_blocked(&mut self) {
+    pub(super) fn restart_timeouts_if_blocked(&mut self) {
         if self.is_blocked() {
             let now = Instant::now();
             for request in &mut self.requests {
@@ -284,7 +284,7 @@ impl Queue {
     }
 
     /// Returns the arrival time of the oldest unsent command, if its timeout runs.
-    pub(crate) fn oldest_unsent(&self) -> Option<Instant> {
+    pub(super) fn oldest_unsent(&self) -> Option<Instant> {
         if self.is_blocked() {
             return None;
         }
@@ -295,7 +295,7 @@ impl Queue {
 
     /// Removes the unsent requests that have waited for `timeout`. A sent request can only time out
     /// with its connection, because it could otherwise take effect after its failure.
-    pub(crate) fn take_expired(&mut self, timeout: Duration) -> Vec<Request> {
+    pub(super) fn take_expired(&mut self, timeout: Duration) -> Vec<Request> {
         let mut expired = Vec::new();
         while self
             .oldest_unsent()
