@@ -21,7 +21,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio_util::io::poll_read_buf;
 
 /// Maximum unanswered commands per client. Reading resumes when some are answered.
@@ -33,6 +33,9 @@ const COMMAND_BYTES_MAX: usize = 16 * 1024 * 1024;
 const READ_BYTES: usize = 16 * 1024;
 /// Batch size at which commands are forwarded without waiting for the rest of the read.
 const BATCH_BYTES: usize = 16 * 1024;
+/// A client that closes this long after its last command has given up. An earlier close only ends
+/// the input, as in `echo PING | nc`.
+const GIVE_UP_AFTER: Duration = Duration::from_millis(100);
 
 /// Serves a client until it disconnects.
 pub(crate) async fn serve(
@@ -50,6 +53,8 @@ pub(crate) async fn serve(
         scanner: Scanner::of_commands(),
         is_discarding: false,
         ended: false,
+        last_received_at: Instant::now(),
+        has_paused: false,
     };
     poll_fn(|cx| client.poll(cx)).await;
     client.outbox.close();
@@ -76,6 +81,9 @@ struct Client {
     is_discarding: bool,
     /// No more commands will be read.
     ended: bool,
+    last_received_at: Instant,
+    /// Whether a read has found no data since the last command.
+    has_paused: bool,
 }
 
 impl Client {
@@ -116,7 +124,14 @@ impl Client {
             }
 
             match poll_read_buf(Pin::new(&mut self.from), cx, &mut self.input) {
-                Poll::Pending => return Poll::Pending,
+                Poll::Pending => {
+                    self.has_paused = true;
+                    return Poll::Pending;
+                }
+                Poll::Ready(Ok(0) | Err(_)) if self.has_given_up() => {
+                    self.outbox.abort();
+                    return Poll::Ready(());
+                }
                 // Close at once, or a waiting `BLPOP` would take an element for a client that has
                 // left.
                 Poll::Ready(Ok(0)) if self.dispatcher.has_sent_blocking_command => {
@@ -145,6 +160,14 @@ impl Client {
         true
     }
 
+    /// Whether a client that has closed takes its waiting commands for failed. It may repeat them
+    /// on a new connection, so they must not run.
+    fn has_given_up(&self) -> bool {
+        let has_waited = self.has_paused && self.last_received_at.elapsed() >= GIVE_UP_AFTER;
+        self.dispatcher.session.closes_on_failure
+            || (has_waited && self.dispatcher.server.is_unavailable())
+    }
+
     fn may_read_commands(&self) -> bool {
         self.outbox.unanswered_commands() < UNANSWERED_MAX
             && self.outbox.unwritten_bytes() < UNREAD_BYTES_MAX
@@ -154,8 +177,10 @@ impl Client {
     /// Processes all buffered commands. One read may slightly exceed the limit of unanswered
     /// commands.
     fn process_input(&mut self) {
+        self.last_received_at = Instant::now();
+        self.has_paused = false;
         let mut batch = CommandBatch {
-            received_at: Instant::now(),
+            received_at: self.last_received_at,
             bytes: 0,
             commands: 0,
         };
@@ -246,6 +271,7 @@ impl Client {
                 .input
                 .split_to(std::mem::take(&mut batch.bytes))
                 .freeze();
+            self.dispatcher.dedicate_for_library();
             self.dispatcher.server.submit(Request::new(
                 message,
                 commands,
@@ -297,6 +323,14 @@ impl Client {
 
     /// Handles one command that is not part of a batch.
     fn dispatch_or_hold(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
+        let needs_server = !matches!(
+            class,
+            CommandClass::Local(_) | CommandClass::Subscribe(_) | CommandClass::Unsubscribe(_)
+        );
+        if needs_server {
+            self.dispatcher.dedicate_for_library();
+        }
+
         let class = self.dispatcher.resolve(&message, class, received_at);
         if self.dispatcher.must_wait(class) {
             self.held = Some((message, class));

@@ -79,6 +79,14 @@ impl Dispatcher {
         self.transaction.is_none() && !self.is_in_subscriber_mode()
     }
 
+    /// Gives the client its own connection if its library needs that. Such a library repeats a
+    /// command after a closed connection, so another client's timeout must not end the connection.
+    pub(crate) fn dedicate_for_library(&mut self) {
+        if self.session.closes_on_failure {
+            self.dedicate();
+        }
+    }
+
     /// In version 2, a subscribed connection accepts only a few commands.
     fn is_in_subscriber_mode(&self) -> bool {
         self.subscriber
@@ -140,7 +148,9 @@ impl Dispatcher {
     pub(crate) fn must_wait(&self, class: CommandClass) -> bool {
         let changes_connection = match class {
             CommandClass::Undecided(_) => return true,
-            CommandClass::Local(LocalCommand::Hello | LocalCommand::Reset) => true,
+            CommandClass::Local(
+                LocalCommand::Client | LocalCommand::Hello | LocalCommand::Reset,
+            ) => true,
             CommandClass::Local(LocalCommand::Select) => self.dedicated.is_some(),
             CommandClass::Transaction(TransactionCommand::Watch)
             | CommandClass::Unshared
@@ -379,9 +389,11 @@ impl Dispatcher {
     fn dedicate(&mut self) {
         if self.dedicated.is_none() {
             let stop = CancellationToken::new();
-            self.server = self
+            let own = self
                 .servers
                 .connect(self.session.database, self.session.protocol, &stop);
+            own.inherit_outage(&self.server);
+            self.server = own;
             self.dedicated = Some(stop.drop_guard());
         }
     }

@@ -152,7 +152,7 @@ fn check_reply(command_name: &[u8], answer: &[u8]) -> Result<(), StoreDownReason
         return match (command_name, code) {
             (b"AUTH", _) | (_, b"NOAUTH" | b"WRONGPASS") => Err(StoreDownReason::Authentication),
             (_, b"LOADING") => Err(StoreDownReason::Loading),
-            (_, b"BUSY") => Err(StoreDownReason::Refusing),
+            (_, b"BUSY") => Err(StoreDownReason::ResponseTimeout),
             // `CLIENT` fails on old servers, and for users without the permission. The client that
             // sent an invalid script has got the same error.
             (b"CLIENT" | b"SCRIPT", _) => Ok(()),

@@ -8,18 +8,21 @@ const PASS_PERIOD: Duration = Duration::from_secs(30);
 /// A pause of this length ends a series of refusals. Retries follow each other more closely.
 const SERIES_GAP: Duration = Duration::from_secs(1);
 /// The error with which a primary ends its blocked commands when it becomes a replica.
-const DEMOTED: &[u8] = b"UNBLOCKED force unblock";
-/// The beginnings of all refusals.
-const REFUSALS: [&[u8]; 9] = [
-    b"READONLY",
-    b"LOADING",
-    b"MASTERDOWN",
-    b"NOREPLICAS",
-    b"CLUSTERDOWN",
-    b"TRYAGAIN",
-    b"BUSY ",
-    b"NOAUTH",
-    DEMOTED,
+const DEMOTED: &str = "UNBLOCKED force unblock";
+/// The beginning of each refusal, and a phrase of its text. The phrase tells the server's refusal
+/// from a script's own error with the same code.
+const REFUSALS: [(&str, &str); 11] = [
+    ("READONLY", "read only"),
+    ("READONLY", "readonly replica"),
+    ("LOADING", "loading the dataset"),
+    ("MASTERDOWN", ""),
+    ("NOREPLICAS", "Not enough good"),
+    ("CLUSTERDOWN", ""),
+    ("TRYAGAIN", "rehashing"),
+    ("TRYAGAIN", "twinsite:"),
+    ("BUSY", "is busy running"),
+    ("NOAUTH", "Authentication required"),
+    (DEMOTED, ""),
 ];
 
 /// Whether a reply is a refusal, directly or as the reason for a discarded transaction.
@@ -31,7 +34,10 @@ pub(crate) fn is_temporary_refusal(reply: &[u8]) -> bool {
     let reason = error
         .strip_prefix(b"EXECABORT Transaction discarded because of: ")
         .unwrap_or(error);
-    REFUSALS.iter().any(|refusal| reason.starts_with(refusal))
+    let reason = String::from_utf8_lossy(reason);
+    REFUSALS
+        .iter()
+        .any(|(code, phrase)| reason.starts_with(code) && reason.contains(phrase))
 }
 
 /// Returns the first word of an error reply.
@@ -58,7 +64,7 @@ impl RefusalHistory {
     /// lasted for most of the command timeout, they go to the clients for a while. The server's
     /// reason is more useful to a client than a timeout.
     pub(crate) fn must_retry(&mut self, refusal: &[u8], now: Instant, timeout: Duration) -> bool {
-        if refusal[1..].starts_with(DEMOTED) {
+        if refusal[1..].starts_with(DEMOTED.as_bytes()) {
             return true;
         }
 

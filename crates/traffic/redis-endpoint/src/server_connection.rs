@@ -151,6 +151,16 @@ impl ServerConnection {
         self.options.get()
     }
 
+    /// Whether no command can be sent now.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        self.outage.borrow().is_some()
+    }
+
+    /// Lets a new connection begin in the state of `other`, and not in an outage of its own.
+    pub(crate) fn inherit_outage(&self, other: &Self) {
+        self.outage.replace(other.outage.borrow().clone());
+    }
+
     /// Whether the server owes no reply, except to a blocked command.
     pub(crate) fn is_drained(&self) -> bool {
         let queue = self.queue.borrow();

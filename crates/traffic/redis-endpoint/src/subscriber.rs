@@ -2,7 +2,8 @@
 //! server, and relays messages.
 //!
 //! The connection always uses protocol version 2, and needs no permit. A former primary that has
-//! become a replica still relays messages, so it stays in use until the next server is connected.
+//! become a replica still relays messages, so it stays in use until the next server has the
+//! subscriptions.
 //!
 //! A *permit* is the time-limited right to use a server as the primary. The endpoint builds the
 //! client's *confirmations* of subscriptions itself, and drops those of the server. A confirmation
@@ -11,6 +12,8 @@
 //!
 //! The *endpoint* is this proxy between a host's Redis clients and the current server. The *outbox*
 //! writes a client's replies in the order of their places.
+
+mod overlap;
 
 use crate::frame::{CommandArguments, Protocol, Scanner, command};
 use crate::handshake::{HandshakeOptions, handshake};
@@ -21,6 +24,7 @@ use crate::server_connection::{PAUSE_MAX, PAUSE_MIN};
 use crate::server_connections::ServerConnections;
 use crate::subscriptions::{ChannelKind, Subscriptions};
 use bytes::{Buf, BytesMut};
+use overlap::Overlap;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -57,6 +61,7 @@ struct SubscriberState {
     /// Commands to send; `None` without a connection.
     outgoing: RefCell<Option<Vec<u8>>>,
     has_outgoing: Notify,
+    overlap: Overlap,
 }
 
 struct PendingConfirmation {
@@ -83,6 +88,7 @@ impl Subscriber {
             pending: RefCell::default(),
             outgoing: RefCell::default(),
             has_outgoing: Notify::new(),
+            overlap: Overlap::default(),
         });
 
         let running = Rc::clone(&state);
@@ -152,6 +158,7 @@ impl Subscriber {
             since: Instant::now(),
         });
         state.send(message);
+        state.overlap.mirror(message);
 
         // Replies come in order, so this ping's reply proves that the server has the subscription.
         state.send(&ping(number + 1));
@@ -169,6 +176,7 @@ impl Subscriber {
             .outbox
             .answer(state.outbox.reserve_places(1), &reply, 1, false);
         state.send(message);
+        state.overlap.mirror(message);
     }
 }
 
@@ -222,15 +230,24 @@ impl SubscriberState {
                 why = self.relay(stream) => {
                     tracing::info!(%server, %why, "subscriptions lost their connection");
                 }
-                connected = self.connect(Some(&server)) => next = Some(connected),
+                connected = self.prepare_successor(&server) => next = connected,
             }
             self.outgoing.take();
+            self.overlap.end();
 
             // A server that closes each connection at once must not cause a busy loop.
             if next.is_none() && connected_at.elapsed() < PAUSE_MAX {
                 sleep(PAUSE_MAX).await;
             }
         }
+    }
+
+    /// Waits for a server other than `current`, and gives it the subscriptions.
+    async fn prepare_successor(&self, current: &str) -> Option<(RedisStream, String)> {
+        let (mut stream, server) = self.connect(Some(current)).await;
+        let subscriptions = self.subscriptions.borrow().restore();
+        self.overlap.run(&mut stream, subscriptions).await.ok()?;
+        Some((stream, server))
     }
 
     /// Connects as soon as the route names a server other than `current`. Returns the connection
@@ -358,7 +375,8 @@ impl SubscriberState {
             let reply = &mut input[..length];
             match parse(reply) {
                 ServerReply::Message(kind, name)
-                    if self.subscriptions.borrow().contains(kind, name) =>
+                    if !self.overlap.is_duplicate(reply, !*is_restored)
+                        && self.subscriptions.borrow().contains(kind, name) =>
                 {
                     // The server sends an array, but a client of version 3 expects the push type.
                     // Only the first byte differs.

@@ -196,6 +196,8 @@ fn of_switch(switch: &v1::RedisMove) -> TimelineEntry {
         title: format!("Redis: {}", movement("switch", &switch.from, &switch.to)),
         outcome: if loss.is_some() {
             Severity::Warning.of("data may be lost")
+        } else if switch.from == switch.to {
+            Severity::Warning.of("abandoned")
         } else {
             Severity::Good.of("no loss")
         },

@@ -12,6 +12,7 @@ use super::{POLL_INTERVAL, ServerConnection, ServerDisconnect};
 use crate::frame::Scanner;
 use crate::outbox::ANSWER_BYTES_MAX;
 use crate::refusals::{error_code, is_temporary_refusal};
+use crate::request::Request;
 use crate::route::{ConnectedRoute, Route, RouteStatus};
 use bytes::{Buf, BytesMut};
 use std::future::poll_fn;
@@ -24,7 +25,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::io::poll_read_buf;
 use twinsite_model::BootTime;
-use twinsite_rooms::{DEAD_PEER_TIMEOUT, RedisStream, StoreDownReason};
+use twinsite_rooms::{DEAD_PEER_TIMEOUT, RedisStream, StoreDownReason, reset_on_close};
 
 /// Size of one read.
 const READ_BYTES: usize = 64 * 1024;
@@ -169,7 +170,11 @@ impl<'a> Exchange<'a> {
             .saturating_sub(allowed.unwrap_or_default());
         self.is_stalled = silence > options.response_timeout;
 
-        if silence < options.timeout {
+        // A client that would repeat its command after the failure has this connection alone. That
+        // client sets its own timeout, as with a direct connection.
+        let client = queue.awaited().and_then(Request::client);
+        let waits_on = client.is_some_and(|client| client.closes_on_failure());
+        if silence < options.timeout || waits_on {
             Ok(())
         } else {
             Err(ServerDisconnect::TimedOut)
@@ -318,6 +323,16 @@ impl<'a> Exchange<'a> {
         }
 
         result
+    }
+}
+
+impl Drop for Exchange<'_> {
+    /// Discards the undelivered commands, also when their client has left. A blocked command gets
+    /// an ordinary close, which the kernel repeats until the server has it.
+    fn drop(&mut self) {
+        if !self.connection.is_drained() {
+            reset_on_close(self.stream);
+        }
     }
 }
 

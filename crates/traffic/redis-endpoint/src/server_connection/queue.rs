@@ -374,7 +374,8 @@ mod tests {
         }
         gathered(&mut queue);
 
-        let replies = b"-NOREPLICAS\r\n-NOREPLICAS\r\n-NOREPLICAS\r\n$-1\r\n:-1\r\n";
+        let replies = "-NOREPLICAS Not enough good replicas\r\n".repeat(3) + "$-1\r\n:-1\r\n";
+        let replies = replies.as_bytes();
         assert!(
             queue
                 .requeue_refused(&replies[..replies.len() - 1])

@@ -169,3 +169,65 @@ fn a_failure_closes_the_connection_only_for_libraries_that_need_it() {
     assert!(node.receive().starts_with("-TRYAGAIN"));
     assert_eq!(node.line("PING"), "+PONG");
 }
+
+#[test]
+fn a_library_that_would_repeat_a_command_waits_for_a_slow_server() {
+    let Some(redis) = Redis::start() else { return };
+    let endpoint = Endpoint::with_timeouts(&redis, TIMEOUT, TIMEOUT);
+    let [mut python, mut other] = [(); 2].map(|()| endpoint.client());
+    python.line("CLIENT SETINFO LIB-NAME redis-py");
+    assert_eq!(python.line("INCR n"), ":1");
+
+    redis.freeze();
+    python.send(&["INCR", "n"]);
+    for _ in 0..2 {
+        assert!(other.line("GET n").starts_with("-TRYAGAIN"));
+    }
+    redis.thaw();
+    assert_eq!(python.receive(), ":2");
+}
+
+#[test]
+fn a_client_that_gives_up_takes_its_waiting_commands_along() {
+    let Some(redis) = Redis::start() else { return };
+    let endpoint = Endpoint::start(Route::Nowhere { why: String::new() });
+    let [mut piped, mut impatient] = [(); 2].map(|()| endpoint.client());
+    piped.send(&["SET", "piped", "1"]);
+    piped.0.shutdown(Shutdown::Write).unwrap();
+
+    impatient
+        .0
+        .write_all(b"PING\r\nSET abandoned 1\r\n")
+        .unwrap();
+    assert_eq!(impatient.receive(), "+PONG");
+    std::thread::sleep(TIMEOUT / 4);
+    impatient.0.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(impatient.0.read(&mut [0]).unwrap(), 0);
+
+    endpoint.route.send_replace(Route::To {
+        server: server_settings(&redis),
+        under: None,
+    });
+    assert_eq!(piped.receive(), "+OK");
+    assert_eq!(endpoint.client().line("KEYS *"), "piped");
+}
+
+#[test]
+fn the_own_error_of_a_script_is_no_refusal() {
+    let Some(redis) = Redis::start() else { return };
+    let endpoint = Endpoint::before(&redis);
+    let mut client = endpoint.client();
+    let script = "redis.call('INCR', 'runs') return redis.error_reply(ARGV[1])";
+    for error in [
+        "BUSY locked",
+        "LOADING wait",
+        "READONLY document",
+        "TRYAGAIN later",
+    ] {
+        assert_eq!(
+            client.ask(&["EVAL", script, "0", error]),
+            format!("-{error}")
+        );
+    }
+    assert_eq!(client.line("GET runs"), "4");
+}
