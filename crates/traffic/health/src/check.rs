@@ -4,6 +4,7 @@ use crate::cookies::CookieJar;
 use crate::exchange::{Extent, ProbeError, ProbeRequest, ProbeResponse};
 use http::{HeaderValue, header};
 use std::fmt;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -39,6 +40,8 @@ pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
     /// The response's status, if that blames the probe's request rather than the upstream.
     pub(crate) rejection: Option<u16>,
+    /// Whether the upstream's host has not even refused the connection.
+    pub(crate) is_host_silent: bool,
     detail: String,
 }
 
@@ -47,6 +50,7 @@ impl Failure {
         Self {
             kind: FailureKind::Sick,
             rejection: None,
+            is_host_silent: false,
             detail,
         }
     }
@@ -60,6 +64,7 @@ impl Failure {
         Self {
             kind: FailureKind::Late,
             rejection: None,
+            is_host_silent: false,
             detail: "accepts no connection, but its open ones work".to_owned(),
         }
     }
@@ -264,9 +269,18 @@ fn classify(error: &ProbeError, late_streak: u32) -> Failure {
         ProbeError::Closed(_) | ProbeError::ConnectTimeout(_) => FailureKind::Unconnected,
         ProbeError::Unresolved { .. } | ProbeError::Connect(_) => FailureKind::Gone,
     };
+
+    let is_host_silent = match error {
+        ProbeError::ConnectTimeout(_) => true,
+        ProbeError::Connect(why) => [ErrorKind::HostUnreachable, ErrorKind::NetworkUnreachable]
+            .iter()
+            .any(|kind| *why == kind.to_string()),
+        _ => false,
+    };
     Failure {
         kind,
         rejection: None,
+        is_host_silent,
         detail: error.to_string(),
     }
 }

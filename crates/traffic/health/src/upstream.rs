@@ -65,6 +65,8 @@ pub struct HealthStatus {
     /// Whether the newest probe failed in a way that a full accept queue explains. See
     /// [`UpstreamProbes::record_acknowledgement`].
     pub may_be_busy: bool,
+    /// Whether the upstream's host has not even refused the newest probe.
+    pub is_host_silent: bool,
     /// Human-readable result of the newest probe. Equal causes have equal text.
     pub detail: String,
     /// Time of the newest probe result.
@@ -451,6 +453,9 @@ impl Probe {
             0
         };
 
+        let is_host_silent = outcome
+            .as_ref()
+            .is_err_and(|failure| failure.is_host_silent);
         let may_be_busy = failure == Some(FailureKind::Unconnected);
         let busy = (may_be_busy && acknowledges).then(|| Err(Failure::busy()));
         if failure.is_none_or(|kind| kind == FailureKind::Sick) {
@@ -469,6 +474,7 @@ impl Probe {
                     healthy,
                     gone,
                     may_be_busy,
+                    is_host_silent,
                     detail,
                     probed_at,
                     responded_at: history.responded_at,

@@ -21,5 +21,6 @@ pub(crate) mod port_role;
 mod proxy_protocol;
 pub(crate) mod read_ahead;
 pub(crate) mod rejections;
+pub(crate) mod short_keep_alive;
 mod target_encoder;
 pub(crate) mod tls;

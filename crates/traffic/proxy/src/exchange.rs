@@ -171,7 +171,7 @@ impl Exchange {
         };
         let mut answered = guard.exchange.try_upstreams(&table).await;
 
-        // If the room's upstream was given up meanwhile, the request gets one more round. That
+        // If the upstream was given up meanwhile, the request gets one more round. That
         // needs the current table, because the request's own may not have the new verdict.
         if answered.is_err()
             && let Some(newer) = guard.exchange.table_for_retry()
@@ -237,15 +237,14 @@ impl Exchange {
         finish.finish(&table, response)
     }
 
-    /// Returns the current table if a failed request can follow its room away from a lost upstream.
+    /// Returns the current table if a failed request can leave a lost upstream. A request without a
+    /// room leaves only a vanished host, because a request that crashes its upstream would crash
+    /// the next one too.
     fn table_for_retry(&self) -> Option<Arc<RoutingTable>> {
-        let is_given_up = self
-            .guards
-            .upstream
-            .as_ref()
-            .is_some_and(|opened| *opened.load.given_up.borrow());
-        let may_follow = is_given_up && self.request.room.is_some() && self.is_repeatable();
-        if !may_follow {
+        let load = &self.guards.upstream.as_ref()?.load;
+        let follows_room = self.request.room.is_some() && *load.given_up.borrow();
+        let may_leave = follows_room || load.has_vanished();
+        if !may_leave || !self.is_repeatable() {
             return None;
         }
 
@@ -593,6 +592,9 @@ impl Exchange {
                 // connection at the same moment.
                 UpstreamError::Lost(_) if reused && self.is_repeatable() => {}
                 UpstreamError::Body(problem) => return Err(AttemptError::Client(problem)),
+                UpstreamError::Vanished => {
+                    return Err(AttemptError::MaybeExecuted(RequestError::Unreachable));
+                }
                 UpstreamError::Late(_) => {
                     return Err(AttemptError::MaybeExecuted(RequestError::Late));
                 }

@@ -152,6 +152,18 @@ impl ClientTimeouts {
             && self.created_at.elapsed() >= Duration::from_millis(since >> 2) + time
     }
 
+    /// Returns the time since the last response, or since the start of an unused connection. It is
+    /// zero during a request.
+    pub(crate) fn time_without_request(&self) -> Duration {
+        let since = self.since.load(Ordering::Relaxed);
+        if since & KIND_MASK == KIND_BUSY {
+            return Duration::ZERO;
+        }
+
+        let started = Duration::from_millis(since >> 2);
+        self.created_at.elapsed().saturating_sub(started)
+    }
+
     /// Sets how long writes of the response may block.
     pub(crate) fn set_stall(&self, limit: Duration) {
         self.stall

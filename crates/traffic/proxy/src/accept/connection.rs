@@ -24,7 +24,7 @@ use super::http1_client_io::Http1ClientIo;
 use super::http2::Http2Server;
 use super::listeners::Endpoints;
 use super::port_role::PortRole;
-use super::rejections;
+use super::{rejections, short_keep_alive};
 use crate::exchange::headers;
 use crate::respond::overload_response::send_overload_response;
 use crate::route::forward::answer;
@@ -89,6 +89,8 @@ async fn serve_admitted(
     // A request's route sets the timeout for a client that stops reading. No route is known yet, so
     // the connection checks its timeouts often enough for the shortest one.
     let stall_min = table.body_idle_timeout_min;
+    let lease = group.lease.as_ref();
+    let is_short = lease.is_some_and(|lease| table.short_keep_alive.contains(lease.ip()));
     drop(table); // a connection must not keep an old table alive
 
     let head_timeout = limits.head_timeout.0;
@@ -181,7 +183,7 @@ async fn serve_admitted(
         Box::pin(drive(
             Http2Server::new(core, context, stream, limits.head_bytes_max),
             Http2Server::graceful_shutdown,
-            ShutdownPolicy::WhenDraining,
+            ShutdownPolicy::of_http2(is_short),
             &timeouts,
             &admission,
             &guard.permit.share,
@@ -230,9 +232,21 @@ enum ShutdownPolicy {
     /// As soon as its group drains. HTTP/2's GOAWAY cannot race with a request (RFC 9113 section
     /// 6.8).
     WhenDraining,
+    /// Also when it has had no request for the [short keep-alive](short_keep_alive).
+    AlsoWhenUnused,
     /// Only when its group closes. During a drain, each response asks the client to reconnect. An
     /// idle connection stays open, because closing it could race with a request in transit.
     WhenClosed,
+}
+
+impl ShutdownPolicy {
+    const fn of_http2(has_short_keep_alive: bool) -> Self {
+        if has_short_keep_alive {
+            Self::AlsoWhenUnused
+        } else {
+            Self::WhenDraining
+        }
+    }
 }
 
 /// An event other than traffic on the connection.
@@ -240,6 +254,8 @@ enum Event {
     Phase(Phase),
     /// The timeouts are due to be checked.
     Timer,
+    /// The short keep-alive has ended.
+    Unused,
     /// The connection must give way to another client, or its client holds too much memory.
     Revoked,
 }
@@ -264,7 +280,11 @@ async fn drive<C: Future>(
     tokio::pin!(connection);
 
     // HTTP/2 announces a shutdown with GOAWAY, which loses no request and so is safe at any time.
-    let sends_goaway = policy == ShutdownPolicy::WhenDraining;
+    let sends_goaway = policy != ShutdownPolicy::WhenClosed;
+
+    // Boxed, so that other connections do not reserve the memory of its timer.
+    let mut unused = (policy == ShutdownPolicy::AlsoWhenUnused)
+        .then(|| Box::pin(short_keep_alive::unused(timeouts)));
 
     loop {
         // Traffic wakes this task often. `poll_on_wake` polls the rare events only when one of them
@@ -277,6 +297,7 @@ async fn drive<C: Future>(
                     () = permit.revoked() => Event::Revoked,
                     () = timeouts.memory.exceeded() => Event::Revoked,
                     () = sleep_until(timeouts.next_check()) => Event::Timer,
+                    Some(()) = if_present(unused.as_mut()) => Event::Unused,
                 }
             });
             tokio::select! {
@@ -314,6 +335,10 @@ async fn drive<C: Future>(
             // There is no grace period. A node that loses its lease may send no more bytes, and a
             // revoked connection must free its resources now.
             Event::Phase(Phase::Closed(CloseMode::Involuntary)) | Event::Revoked => break,
+            Event::Unused => {
+                unused = None;
+                shut_down(connection.as_mut());
+            }
             Event::Timer => {
                 // When the node is nearly full, close idle connections to make room for new
                 // clients.
@@ -330,6 +355,11 @@ async fn drive<C: Future>(
         }
     }
     None
+}
+
+/// Awaits an optional future.
+async fn if_present<F: Future>(future: Option<F>) -> Option<F::Output> {
+    Some(future?.await)
 }
 
 /// Gives a connection a short time to end gracefully. An involuntary close ends the wait.

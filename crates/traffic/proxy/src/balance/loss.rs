@@ -2,6 +2,10 @@
 //!
 //! A full accept queue looks like a dead host to a new connection. So while probes cannot connect,
 //! the kernel sends keep-alives on the open ones. The node reads whether they are acknowledged.
+//!
+//! A lost upstream has *vanished* if its whole host is silent. Only then do the running requests
+//! end. A server that shuts down gracefully refuses new connections, and still answers those
+//! requests.
 
 use crate::exchange::streams::watch_closely;
 use crate::route::table::UpstreamLoad;
@@ -11,7 +15,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::Context;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_connector::Stream;
@@ -28,6 +32,8 @@ const RESOLUTION_MS: u64 = 100;
 pub struct Reachability {
     /// Whether several probes in a row could not connect.
     pub gone: bool,
+    /// Whether the host has not even refused the last probe.
+    pub is_host_silent: bool,
     /// Time since a probe last got a response.
     pub silence: Duration,
 }
@@ -38,12 +44,14 @@ pub(crate) struct LossDetector {
     /// Time of the last byte from it on any tunnel, in milliseconds of [`coarse_now`].
     last_byte: AtomicU64,
     lost: AtomicBool,
+    vanished: AtomicBool,
     /// While probes cannot connect: the local and the remote address of each connection that sends
     /// keep-alives.
     doubt: Mutex<Option<Vec<(SocketAddr, SocketAddr)>>>,
 }
 
-/// Lets the connection of a quiet stream give evidence, as a tunnel does.
+/// Watches the upstream of a response that keeps its client waiting. The connection gives evidence,
+/// as a tunnel does.
 pub(crate) struct StreamWatcher {
     load: Arc<UpstreamLoad>,
     change: Pin<Box<dyn Future<Output = watch::Receiver<bool>>>>,
@@ -51,16 +59,33 @@ pub(crate) struct StreamWatcher {
 
 impl StreamWatcher {
     pub(crate) fn new(load: &Arc<UpstreamLoad>) -> Self {
+        let mut changes = load.given_up.subscribe();
+        if load.loss.doubt.lock().is_some() {
+            changes.mark_changed();
+        }
         Self {
             load: Arc::clone(load),
-            change: Box::pin(next_change(load.given_up.subscribe())),
+            change: Box::pin(next_change(changes)),
         }
     }
 
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, stream: &Stream) {
-        while let std::task::Poll::Ready(changes) = self.change.as_mut().poll(cx) {
-            self.load.loss.follow_doubt(stream);
+    /// Ready once the upstream has vanished. `stream` is `None` for a shared HTTP/2 connection.
+    pub(crate) fn poll_vanished(
+        &mut self,
+        cx: &mut Context<'_>,
+        stream: Option<&Stream>,
+    ) -> Poll<()> {
+        while let Poll::Ready(changes) = self.change.as_mut().poll(cx) {
+            if let Some(stream) = stream {
+                self.load.loss.follow_doubt(stream);
+            }
             self.change = Box::pin(next_change(changes));
+        }
+
+        if self.load.has_vanished() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
         }
     }
 }
@@ -133,6 +158,13 @@ impl LossDetector {
             probes.gone || is_hung
         });
         self.lost.store(lost, Ordering::Relaxed);
+
+        let vanished = probes.is_some_and(|probes| probes.gone && probes.is_host_silent);
+        self.vanished.store(vanished, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_vanished(&self) -> bool {
+        self.vanished.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_lost(&self) -> bool {
@@ -154,6 +186,7 @@ mod tests {
                 seconds(now),
                 Some(Reachability {
                     gone,
+                    is_host_silent: false,
                     silence: seconds(silence),
                 }),
             );

@@ -20,8 +20,11 @@ mod sending;
 pub(crate) use framing::ProtocolViolation;
 pub(crate) use sending::RequestHead;
 
+use super::streams::WATCH_AFTER;
 use super::upload::RequestBody;
 use crate::accept::read_ahead::read_some;
+use crate::balance::loss::StreamWatcher;
+use crate::route::table::UpstreamLoad;
 use crate::runtime::timers::LazyTimer;
 use bytes::Bytes;
 use framing::{BodyItem, Framing};
@@ -31,6 +34,7 @@ use sending::RequestWriter;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
@@ -64,7 +68,7 @@ pub(crate) struct Http1Connection {
 
 /// The time limits for a response head. They count only while the request waits for the upstream.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct HeadLimits {
+pub(crate) struct HeadLimits<'a> {
     /// The start of the wait. Progress of an upload restarts the wait.
     pub(crate) begun: Instant,
     /// The wait after which the request is *overdue*. The request continues, but the caller can
@@ -72,6 +76,8 @@ pub(crate) struct HeadLimits {
     pub(crate) overdue_after: Duration,
     /// The wait after which the request fails.
     pub(crate) timeout: Duration,
+    /// The request also fails when this upstream has vanished.
+    pub(crate) upstream: &'a Arc<UpstreamLoad>,
 }
 
 /// Reasons for which a request gets no response.
@@ -86,6 +92,9 @@ pub(crate) enum UpstreamError {
     /// No response head arrived within this timeout.
     #[error("timed out after {0:?}")]
     Late(Duration),
+    /// The upstream's host has vanished. The upstream may have acted on the request.
+    #[error("the host does not respond")]
+    Vanished,
     /// The connection or stream broke before the response head. The upstream may have acted on the
     /// request.
     #[error("{0}")]
@@ -136,7 +145,8 @@ impl Http1Connection {
             begun,
             overdue_after,
             timeout,
-        }: HeadLimits,
+            upstream,
+        }: HeadLimits<'a>,
         head_bytes_max: u32,
         on_interim: F,
         on_overdue: G,
@@ -147,6 +157,7 @@ impl Http1Connection {
         let is_head_method = *request.method == http::Method::HEAD;
         let mut must_report_overdue = overdue_after < timeout;
         let mut interim_count = 0;
+        let mut watcher = None;
 
         poll_fn(move |cx| {
             loop {
@@ -203,6 +214,20 @@ impl Http1Connection {
                     timeout
                 };
                 let deadline = self.sending.awaits_upstream_since(begun) + wait_max;
+
+                if watcher.is_none() {
+                    ready!(
+                        self.head_timer
+                            .poll_until(cx, deadline.min(begun + WATCH_AFTER))
+                    );
+                }
+                let watcher = watcher.get_or_insert_with(|| StreamWatcher::new(upstream));
+                if watcher.poll_vanished(cx, Some(&self.stream)).is_ready() {
+                    // The host may return, and must not get the request then.
+                    super::streams::reset_on_close(&self.stream);
+                    return Poll::Ready(Err(UpstreamError::Vanished));
+                }
+
                 ready!(self.head_timer.poll_until(cx, deadline));
                 if !must_report_overdue {
                     return Poll::Ready(Err(UpstreamError::Late(timeout)));
@@ -391,6 +416,7 @@ mod tests {
             begun: Instant::now(),
             overdue_after: limit / 2,
             timeout: limit,
+            upstream: &Arc::default(),
         };
         connection
             .send_request(&request, None, limits, 1024, |_, _| (), || ())

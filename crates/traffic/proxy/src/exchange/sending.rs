@@ -16,14 +16,16 @@
 use super::headers;
 use super::http1::{self, HeadLimits, Http1Connection, ProtocolViolation, UpstreamError};
 use super::pool::Http2Sender;
-use super::streams::{DEFAULT_TIMEOUT, is_grpc};
+use super::streams::{DEFAULT_TIMEOUT, WATCH_AFTER, is_grpc};
 use super::upload::RequestBody;
 use super::{Exchange, UpstreamRequest, UpstreamResponse};
+use crate::balance::loss::StreamWatcher;
 use crate::respond::body::UpstreamBody;
 use crate::route::table::{Route, Upstream};
 use http::uri::{Authority, Parts, Scheme};
 use http::{Request, Response, Uri, Version, header};
 use std::error::Error;
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -71,6 +73,7 @@ impl Exchange {
             begun: asked_at,
             overdue_after: route.overdue_after,
             timeout: route.response_timeout,
+            upstream: &upstream.load,
         };
 
         // An overdue request continues. It is counted now, because its response may never come.
@@ -151,10 +154,17 @@ impl Exchange {
             upload.response_timeout(begun, route.response_timeout).await;
         };
 
+        let vanished = async {
+            tokio::time::sleep(WATCH_AFTER).await;
+            let mut watcher = StreamWatcher::new(&upstream.load);
+            poll_fn(|cx| watcher.poll_vanished(cx, None)).await;
+        };
+
         let sent = tokio::select! {
             biased;
             sent = sender.try_send_request(request) => sent,
             () = unanswered => return Err(UpstreamError::Late(route.response_timeout)),
+            () = vanished => return Err(UpstreamError::Vanished),
         };
         let mut error = match sent {
             Ok(response) => {

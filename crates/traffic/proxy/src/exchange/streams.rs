@@ -15,6 +15,9 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 /// upstream's host.
 pub(crate) const CHECK_AFTER: Duration = Duration::from_secs(5);
 
+/// Wait after which a request watches its upstream. Most requests end sooner, and save that work.
+pub(crate) const WATCH_AFTER: Duration = Duration::from_millis(500);
+
 fn has_type(headers: &HeaderMap, start: &[u8]) -> bool {
     let found = headers
         .get(header::CONTENT_TYPE)

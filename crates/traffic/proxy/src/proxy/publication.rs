@@ -135,9 +135,13 @@ impl Proxy {
         {
             let upstream = &table.upstreams[index];
             let was_lost = upstream.load.is_lost();
+            let had_vanished = upstream.load.loss.has_vanished();
             upstream.load.loss.review(probes(&upstream.name));
             if upstream.load.is_lost() != was_lost {
                 upstream.load.set_given_up(table.gives_up(upstream));
+            } else if upstream.load.loss.has_vanished() != had_vanished {
+                // The waiting requests watch this channel.
+                upstream.load.given_up.send_modify(|_| {});
             }
         }
     }

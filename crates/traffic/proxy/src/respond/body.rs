@@ -137,6 +137,26 @@ impl ResponseGuards {
         }
     }
 
+    /// Ready once the upstream that sends `body` has vanished. The first call starts the watcher.
+    fn poll_vanished(
+        &self,
+        cx: &mut Context<'_>,
+        watcher: &mut Option<Box<StreamWatcher>>,
+        body: &UpstreamBody,
+    ) -> Poll<()> {
+        let stream = match body {
+            UpstreamBody::Http1(Some((connection, _))) => Some(connection.stream()),
+            UpstreamBody::Http2(..) => None,
+            _ => return Poll::Pending,
+        };
+        let Some(upstream) = &self.upstream else {
+            return Poll::Pending;
+        };
+
+        let watcher = watcher.get_or_insert_with(|| Box::new(StreamWatcher::new(&upstream.load)));
+        watcher.poll_vanished(cx, stream)
+    }
+
     /// Whether the response has an upstream, and that upstream is not lost.
     fn has_live_upstream(&self) -> bool {
         self.upstream
@@ -195,8 +215,10 @@ enum Source {
     Upstream {
         from: UpstreamBody,
         idle_timeout: IdleTimeout,
-        /// Set if silence ends the body only when its upstream is lost.
-        quiet: Option<Box<StreamWatcher>>,
+        /// Whether silence ends the body only when its upstream is lost.
+        may_be_quiet: bool,
+        /// Set once the body has kept its client waiting.
+        watcher: Option<Box<StreamWatcher>>,
         backlog: Option<Charge>,
     },
     /// The upstream's body has failed. The error is held back until the earlier data has been
@@ -317,7 +339,8 @@ impl ResponseBody {
             source: Source::Upstream {
                 from,
                 idle_timeout,
-                quiet: None,
+                may_be_quiet: false,
+                watcher: None,
                 backlog,
             },
             encoding: None,
@@ -329,16 +352,12 @@ impl ResponseBody {
     pub(crate) fn allow_silence(&mut self) {
         if let Source::Upstream {
             idle_timeout,
-            quiet,
+            may_be_quiet,
             ..
         } = &mut self.source
         {
             *idle_timeout = IdleTimeout::new(crate::exchange::streams::CHECK_AFTER);
-            *quiet = self
-                .guards
-                .upstream
-                .as_ref()
-                .map(|upstream| Box::new(StreamWatcher::new(&upstream.load)));
+            *may_be_quiet = true;
         }
     }
 }
@@ -389,7 +408,8 @@ impl ResponseBody {
             Source::Upstream {
                 from,
                 idle_timeout,
-                quiet,
+                may_be_quiet,
+                watcher,
                 backlog,
             } => {
                 let read_limit = ready!(self.guards.poll_read_limit(cx));
@@ -400,18 +420,14 @@ impl ResponseBody {
                     if !matches!(from, UpstreamBody::File(_)) {
                         *backlog = None;
                     }
-                    // If health probes cannot connect, the upstream may be dead or only busy. The
-                    // watcher then turns on TCP keep-alives on this socket, whose acknowledgements
-                    // tell the two apart.
-                    if let (Some(quiet), UpstreamBody::Http1(Some((connection, _)))) =
-                        (&mut *quiet, &*from)
-                    {
-                        quiet.poll(cx, connection.stream());
+                    if self.guards.poll_vanished(cx, watcher, from).is_ready() {
+                        let error = BodyError::Silent(idle_timeout.elapsed());
+                        return self.fail(cx, error.into());
                     }
                     ready!(idle_timeout.poll_expired(cx));
 
                     // For a quiet stream, the timeout only checks whether its upstream is lost.
-                    while quiet.is_some() && self.guards.has_live_upstream() {
+                    while *may_be_quiet && self.guards.has_live_upstream() {
                         idle_timeout.reset();
                         ready!(idle_timeout.poll_expired(cx));
                     }

@@ -62,6 +62,8 @@ pub(crate) struct RoutingTable {
     pub(crate) health: HealthSpec,
     /// The shortest body idle timeout of any route.
     pub(crate) body_idle_timeout_min: Duration,
+    /// The floating IPs that ask the client of an unused HTTP/2 connection to close it.
+    pub(crate) short_keep_alive: Arc<[FloatingIpName]>,
     /// The site preference of each floating IP. Requests at a node's own addresses use that of the
     /// first floating IP.
     site_orders: Arc<BTreeMap<FloatingIpName, Vec<SiteName>>>,
@@ -155,6 +157,11 @@ impl UpstreamLoad {
     /// Whether the upstream is unhealthy, and this node finds it gone or hung.
     pub(crate) fn is_lost(&self) -> bool {
         self.loss.is_lost()
+    }
+
+    /// Whether the running requests must end: the upstream is given up, and its host is silent.
+    pub(crate) fn has_vanished(&self) -> bool {
+        self.loss.has_vanished() && *self.given_up.borrow()
     }
 
     pub(crate) fn set_given_up(&self, given_up: bool) {
@@ -273,6 +280,7 @@ impl RoutingTable {
             limits: ProxySpec::default(),
             health: HealthSpec::default(),
             body_idle_timeout_min: ProxySpec::default().keep_alive_timeout.0,
+            short_keep_alive: Arc::default(),
             site_orders: Arc::default(),
             default_order: Vec::new(),
             tls_ports: Arc::default(),

@@ -7,4 +7,5 @@ mod hostile;
 pub(crate) mod http2;
 mod limits;
 mod memory;
+mod short_keep_alive;
 pub(crate) mod tls;

@@ -95,6 +95,73 @@ async fn an_upstream_is_given_up_once_its_route_has_another() {
     assert_close_frame(&mut socket, 1001).await;
 }
 
+/// Sends a request to the upstream `slow`, which sends `first`, and `last` after a pause. `judge`
+/// runs in that pause. Returns all that the client gets.
+async fn response_under(
+    judge: fn(&mut TestProxy),
+    method: &str,
+    [first, last]: [&'static str; 2],
+) -> String {
+    let request_arrived = Arc::new(Notify::new());
+    let notify = Arc::clone(&request_arrived);
+    let slow = scripted(move |mut stream| {
+        let notify = Arc::clone(&notify);
+        async move {
+            read_until(&mut stream, b"\r\n\r\n").await;
+            stream.write_all(first.as_bytes()).await.unwrap();
+            notify.notify_one();
+
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            drop(stream.write_all(last.as_bytes()).await);
+            drop(stream.read_to_end(&mut Vec::new()).await);
+        }
+    })
+    .await;
+
+    let mut bench = TestProxy::new(&[("slow", slow), ("two", upstream("two").await)]).await;
+    let mut client = TcpStream::connect(bench.own).await.unwrap();
+    let request = format!("{method} /web/ HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    client.write_all(request.as_bytes()).await.unwrap();
+    timeout(SOON, request_arrived.notified()).await.unwrap();
+    judge(&mut bench);
+
+    let mut response = Vec::new();
+    drop(
+        timeout(SOON, client.read_to_end(&mut response))
+            .await
+            .unwrap(),
+    );
+    String::from_utf8(response).unwrap()
+}
+
+#[tokio::test]
+async fn requests_to_a_vanished_host_end_and_only_safe_ones_are_repeated() {
+    let vanish = |bench: &mut TestProxy| bench.judge_vanished("slow");
+    let repeated = response_under(vanish, "GET", ["", ""]).await;
+    assert!(repeated.starts_with("HTTP/1.1 200 "), "{repeated}");
+
+    let failed = response_under(vanish, "POST", ["", ""]).await;
+    assert!(failed.starts_with("HTTP/1.1 502 "), "{failed}");
+
+    let begun = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf";
+    let cut = response_under(vanish, "GET", [begun, ""]).await;
+    assert!(cut.ends_with("half"), "{cut}");
+}
+
+#[tokio::test]
+async fn requests_outlast_a_graceful_shutdown_and_the_silence_of_the_last_upstream() {
+    let refuses: fn(&mut TestProxy) = |bench| bench.judge("slow", Verdict::Unhealthy);
+    let all_vanish: fn(&mut TestProxy) = |bench| {
+        bench.judge_vanished("two");
+        bench.judge_vanished("slow");
+    };
+
+    for judge in [refuses, all_vanish] {
+        let response = response_under(judge, "POST", ["", "HTTP/1.1 204 No Content\r\n\r\n"]).await;
+        assert!(response.starts_with("HTTP/1.1 204 "), "{response}");
+    }
+}
+
 #[tokio::test]
 async fn a_handshake_that_outlasts_its_upstream_is_ended() {
     let request_arrived = Arc::new(Notify::new());

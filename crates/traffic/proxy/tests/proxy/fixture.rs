@@ -302,6 +302,7 @@ impl TestProxy {
         self.proxy.review_upstreams(std::iter::empty(), |_| {
             Some(Reachability {
                 gone: true,
+                is_host_silent: false,
                 silence: Duration::ZERO,
             })
         });
@@ -314,7 +315,20 @@ impl TestProxy {
         self.proxy.review_upstreams(std::iter::empty(), |_| {
             Some(Reachability {
                 gone: false,
+                is_host_silent: false,
                 silence: Duration::from_hours(1),
+            })
+        });
+    }
+
+    /// Marks an upstream as unhealthy, with a host that does not even refuse connections.
+    pub(crate) fn judge_vanished(&mut self, upstream: &str) {
+        self.set_verdict(upstream, Verdict::Unhealthy);
+        self.proxy.review_upstreams(std::iter::empty(), |_| {
+            Some(Reachability {
+                gone: true,
+                is_host_silent: true,
+                silence: Duration::ZERO,
             })
         });
     }

@@ -174,6 +174,7 @@ mod tests {
                 gone,
                 failure: None,
                 may_be_busy: false,
+                is_host_silent: false,
                 detail: String::new(),
                 probed_at,
                 responded_at,

@@ -97,6 +97,7 @@ fn close_tunnels_of_lost_upstreams(
             .filter(|opinion| opinion.responded_at < opinion.probed_at)?;
         Some(Reachability {
             gone: opinion.gone,
+            is_host_silent: opinion.is_host_silent,
             silence: opinion.responded_at.elapsed(),
         })
     });

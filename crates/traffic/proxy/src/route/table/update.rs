@@ -11,6 +11,7 @@
 
 use super::tiers::UpstreamSet;
 use super::{Route, RoutingTable, Selection, TcpRoute, Upstream};
+use crate::accept::short_keep_alive;
 use crate::accept::tls::{CertificateSources, Challenges};
 use crate::exchange::http1::IDLE_MAX;
 use crate::observe::request_stats::StatsRegistry;
@@ -235,6 +236,7 @@ impl RoutingTable {
             limits: spec.proxy.clone(),
             health: spec.health.clone(),
             body_idle_timeout_min: body_idle_timeout_min.unwrap_or(spec.proxy.keep_alive_timeout.0),
+            short_keep_alive: short_keep_alive::floating_ips(spec).into(),
             tls_ports: Arc::new(
                 spec.floating_ips
                     .iter()
