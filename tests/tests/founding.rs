@@ -1,5 +1,4 @@
-//! Sets up a cluster of five hosts in network namespaces, with the verbatim commands of
-//! `HA_SETUP.md`.
+//! Sets up clusters in network namespaces, with the commands of `HA_SETUP.md`.
 
 mod acme;
 mod addresses;
@@ -9,6 +8,7 @@ mod dynamic;
 mod exclusions;
 mod hosts;
 mod operate;
+mod ovh;
 mod services;
 mod situations;
 mod traffic;
@@ -16,7 +16,8 @@ pub(crate) mod tutorial;
 mod two_sites;
 
 use hosts::{DESK, HOSTS, Hosts};
-use serde_json::Value;
+use ovh::{FIRST_ENTRANCE, GRA, SBG, SECOND_ENTRANCE};
+use serde_json::{Value, json};
 use std::fs;
 use std::time::Duration;
 use twinsite_model::spec::{ProviderKind, from_toml};
@@ -24,21 +25,41 @@ use twinsite_tests::{retry, wait_until};
 
 const GUIDE: &str = include_str!("../../HA_SETUP.md");
 const SOON: Duration = Duration::from_secs(60);
+/// The address of the second entrance after its host was replaced.
+const NEW_SECOND_ENTRANCE: &str = "2001:db8:2::2";
 
 impl Hosts {
-    /// Starts the meeting instances and every host, and returns the status once the address has an
-    /// owner.
-    fn start_all(&self, start: &str, ask: &str) -> Value {
-        for (host, name) in [("10.1.0.1", "gra-meet-1"), ("10.2.0.1", "sbg-meet-1")] {
+    /// Starts a host's services, and its meeting instance if the guide gives it one.
+    fn start_host(&self, host: &str, start: &str) {
+        let instance = match host {
+            "10.1.0.1" | GRA => Some("gra-meet-1"),
+            "10.2.0.1" | SBG => Some("sbg-meet-1"),
+            _ => None,
+        };
+        if let Some(name) = instance {
             let start = format!(
                 "twinsite meeting-instance --listen {host}:3443 --name {name} --announced-file \
                  /run/twinsite/announced/{name}"
             );
+            self.run(host, "mkdir -p /run/twinsite/announced");
             self.run(host, &format!("setsid {start} >/dev/null 2>&1 &"));
         }
 
-        for host in HOSTS {
-            self.run(host, start);
+        self.run(host, start);
+    }
+
+    /// Runs the `scp` lines that a command has printed.
+    fn copy_files(&self, printed: &str) {
+        for line in printed.lines().filter(|line| line.contains("scp -r")) {
+            self.run(DESK, line);
+        }
+    }
+
+    /// Starts the meeting instances and every host, and returns the status once the address has an
+    /// owner.
+    fn start_all(&self, start: &str, ask: &str) -> Value {
+        for host in self.founders {
+            self.start_host(host, start);
         }
 
         retry("an owner", SOON, || {
@@ -66,7 +87,7 @@ impl Hosts {
             .iter()
             .map(|ip| ip.address.to_string())
             .collect();
-        assert_eq!(addresses, ["198.51.100.7", "2001:db8:2::1"]);
+        assert_eq!(addresses, [FIRST_ENTRANCE, SECOND_ENTRANCE]);
 
         let first: Vec<_> = spec.first_entrances().map(|ip| ip.provider).collect();
         assert_eq!(first, [ProviderKind::Ovh]);
@@ -76,14 +97,14 @@ impl Hosts {
     /// `status` on a host warns of `bootstrap = true` until the line is removed, without a restart.
     fn remove_bootstrap(&self) {
         let warns = || {
-            let status = self.run(HOSTS[0], "twinsite status || true");
-            assert!(status.contains("203.0.113.10"), "{status}");
+            let status = self.run(GRA, "twinsite status || true");
+            assert!(status.contains(FIRST_ENTRANCE), "{status}");
             status
                 .lines()
                 .any(|line| line.starts_with("  HOST") && line.contains("`bootstrap = true`"))
         };
         wait_until("the warning", SOON, warns);
-        for host in HOSTS {
+        for host in self.founders {
             self.run(
                 host,
                 "sed -i '/^bootstrap = true/d' /etc/twinsite/node.toml",
@@ -117,7 +138,7 @@ impl Hosts {
             "{status:#}"
         );
 
-        for host in ["10.1.0.1", "10.1.0.2"] {
+        for host in &HOSTS[..2] {
             let output = self.run(host, "twinsite check --config /etc/twinsite/node.toml");
             assert!(!output.contains("203.0.113.10 is"), "{output}");
         }
@@ -190,24 +211,57 @@ impl Hosts {
         self.run(DESK, &backup("meet"));
     }
 
-    /// Replaces a dead host with one command, and waits until the new one votes.
-    fn replace_sbg_2(&self, start: &str) {
-        self.lose("10.2.0.2");
-        let output = self.run(DESK, "twinsite members replace sbg-2 --folder meet --yes");
-        self.run(
-            DESK,
-            output.lines().find(|line| line.contains("scp -r")).unwrap(),
-        );
+    /// The guide's live drill moves the first address to the standby and back.
+    fn rehearse_a_move(&self) {
+        let [block] = commands("## Before users depend on it").try_into().unwrap();
+        let (plan, drill) = block.trim().split_once('\n').unwrap();
+        let export = "export TWINSITE_CLIENT=meet/people/admin/client.toml TWINSITE_REPORTS=drills";
+        retry("the drill's guards", SOON, || {
+            let output = self.shell(DESK, &format!("{export}\n{plan}"));
+            output
+                .status
+                .success()
+                .then_some(())
+                .ok_or(format!("{output:?}"))
+        });
 
-        self.run("10.2.0.2", start);
-        wait_until("the new node votes", SOON, || {
+        // The exit code also depends on the machine's speed.
+        let output = self.shell(DESK, &format!("{export}\n{drill} --json"));
+        let drill: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        assert_eq!(drill["runner"], "wit-1", "{output:?}");
+        assert_eq!(drill["report"]["runs"][0]["broken"], json!([]), "{drill:#}");
+    }
+
+    /// Replaces the standby with a machine that has another IPv6 address.
+    fn replace_the_standby(&self, start: &str) {
+        let mistaken = "twinsite members replace sbg-1 --yes --second-address 192.0.2.99";
+        assert_eq!(self.shell(DESK, mistaken).status.code(), Some(2));
+        self.wait_for_vote(2);
+
+        self.lose(SBG);
+        let renumber = format!(
+            "ip address delete {SECOND_ENTRANCE}/64 dev eth0
+             ip address add {NEW_SECOND_ENTRANCE}/64 dev eth0 nodad"
+        );
+        self.run(SBG, &renumber);
+
+        let printed = self.run(DESK, &mistaken.replace("192.0.2.99", NEW_SECOND_ENTRANCE));
+        assert!(printed.contains("change the AAAA record"), "{printed}");
+        self.copy_files(&printed);
+        self.start_host(SBG, start);
+        self.wait_for_vote(4);
+        self.wait_for_entrances(NEW_SECOND_ENTRANCE);
+    }
+
+    fn wait_for_vote(&self, id: u64) {
+        wait_until(&format!("the vote of node {id}"), SOON, || {
             let listed = self.shell(
                 DESK,
                 "twinsite members list --json --client meet/people/admin/client.toml",
             );
             let members: Vec<Value> = serde_json::from_slice(&listed.stdout).unwrap_or_default();
             members.iter().any(|member| {
-                member["id"] == 6 && member["votes"] == true && member["heard"] == true
+                member["id"] == id && member["votes"] == true && member["heard"] == true
             })
         });
     }
@@ -229,18 +283,46 @@ mod sample {
     use super::*;
 
     #[test]
-    fn the_guide_leads_from_nothing_to_a_cluster() {
+    fn the_guide_works_in_a_shared_network() {
         if !hosts::are_possible() {
             return;
         }
         let hosts = Hosts::new();
-        let [_install, found, found_at_ovh, bring, start, ask] =
+        let [_install, found, _, bring, start, ask] =
             commands("## From servers to a cluster").try_into().unwrap();
-        hosts.check_the_files_for_ovh(&found_at_ovh);
+        let found = format!("{} --acme-directory https://{DESK}/absent", found.trim());
         hosts.run(DESK, &found);
         hosts.run(DESK, &bring);
+
+        let status = hosts.start_all(&start, &ask);
+        assert_eq!(
+            status["nodes"].as_array().map(Vec::len),
+            Some(5),
+            "{status:#}"
+        );
+        assert!(hosts.run(DESK, &ask).contains("meet.example.org"));
+        hosts.check_the_running_cluster(&status);
+
+        let sbg_2 = HOSTS[3];
+        hosts.wait_for_vote(4);
+        hosts.lose(sbg_2);
+        hosts.copy_files(&hosts.run(DESK, "twinsite members replace sbg-2 --folder meet --yes"));
+        hosts.start_host(sbg_2, &start);
+        hosts.wait_for_vote(6);
+    }
+
+    #[test]
+    fn the_guide_leads_from_nothing_to_a_cluster() {
+        if !hosts::are_possible() {
+            return;
+        }
+        let hosts = Hosts::at_ovh();
+        let [_install, _, found, _, start, ask] =
+            commands("## From servers to a cluster").try_into().unwrap();
+        hosts.check_the_files_for_ovh(&found);
+        hosts.found_at_ovh(&found);
         let modes = hosts.run(
-            HOSTS[0],
+            GRA,
             "cd /etc/twinsite && stat --format=%a . node.toml credentials/node.key",
         );
         assert_eq!(
@@ -249,31 +331,29 @@ mod sample {
         );
         let status = hosts.start_all(&start, &ask);
         assert_eq!(
-            status["nodes"].as_array().map(Vec::len),
-            Some(5),
+            status["floating_ips"][0]["owner"]["node"], "gra-1",
             "{status:#}"
         );
-        assert!(hosts.run(DESK, &ask).contains("public"));
+        assert!(hosts.run(DESK, &ask).contains("second entrance to public"));
+        hosts.wait_for_entrances(SECOND_ENTRANCE);
 
-        hosts.try_the_network("10.2.0.1");
-
-        hosts.check_the_running_cluster(&status);
         hosts.remove_bootstrap();
+        hosts.rehearse_a_move();
 
         // An invited host creates its own key, here on a machine that already has one.
-        let invite = format!("twinsite invite sbg-2 --folder meet --listen {DESK} --for 30s");
+        let invite = format!("twinsite invite sbg-1 --folder meet --listen {DESK} --for 30s");
         let invited = hosts.invite(&invite, |join| {
-            let refused = hosts.shell("10.2.0.2", join);
+            let refused = hosts.shell(SBG, join);
             assert!(
                 String::from_utf8_lossy(&refused.stderr).contains("--replace"),
                 "{refused:?}"
             );
             hosts.run(
-                "10.2.0.2",
+                SBG,
                 &format!("{join} --replace && twinsite check --config /etc/twinsite/node.toml"),
             );
         });
-        assert!(invited.contains("sbg-2 has its files"), "{invited}");
+        assert!(invited.contains("sbg-1 has its files"), "{invited}");
 
         // A viewer can read, but cannot make changes.
         hosts.run(
@@ -292,22 +372,23 @@ mod sample {
             "{stderr}"
         );
 
-        hosts.run(DESK, "cp -r meet/hosts/sbg-2 removed");
-        hosts.replace_sbg_2(&start);
+        hosts.try_the_network(SBG);
+        hosts.run(DESK, "cp -r meet/hosts/sbg-1 removed");
+        hosts.replace_the_standby(&start);
         hosts.withdraw_eva_and_back_up();
 
         // All hosts are lost, and only the cluster's folder remains.
         let owner = |status: &Value| status["floating_ips"][0]["owner"]["token"].to_string();
-        for host in HOSTS {
+        for host in hosts.founders {
             hosts.lose(host);
         }
-        hosts.run(DESK, "twinsite restore --folder meet");
-        hosts.run(DESK, &bring);
+        hosts.copy_files(&hosts.run(DESK, "twinsite restore --folder meet"));
         let after = hosts.start_all(&start, &ask);
         assert!(
             owner(&after) > owner(&status),
             "the restored cluster must have a newer token than the former one: {after:#}"
         );
+        hosts.wait_for_entrances(NEW_SECOND_ENTRANCE);
         for (files, reason) in [("meet/people/eva", "withdrawn"), ("removed", "removed")] {
             let refused = hosts.shell(
                 DESK,

@@ -4,7 +4,7 @@
 use serde_json::Value;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use twinsite_drill::scenario::topology::StoreChoice;
 use twinsite_model::Profile;
 use twinsite_tests::{TestCluster, http_ok, owner, wait_until};
@@ -51,6 +51,31 @@ fn assert_both_lead_to(site: &str, entrances: [SocketAddr; 2]) {
     }
 }
 
+/// Empties sbg. A client of its entrance stays for `--within`, and the host is free afterwards.
+fn empty_the_standby(lab: &TestCluster, second: SocketAddr) {
+    let mut open = TcpStream::connect(second).unwrap();
+    open.set_read_timeout(Some(SOON)).unwrap();
+    assert!(
+        lab.ask(&["members", "wait", "sbg-1"])
+            .out
+            .contains("--empty")
+    );
+
+    let began = Instant::now();
+    let client = std::thread::spawn(move || (open.read(&mut [0]), began.elapsed()));
+    lab.ask(&["switchover", "--to", "gra", "--empty", "--within", "4s"])
+        .assert_success();
+    lab.ask(&["members", "wait", "sbg-1", "--timeout", "1m"])
+        .assert_success();
+
+    let (end, lasted) = client.join().unwrap();
+    assert!(lasted >= Duration::from_secs(4), "{lasted:?}");
+    assert!(end.map_or_else(
+        |error| error.kind() == ErrorKind::ConnectionReset,
+        |length| length == 0
+    ));
+}
+
 fn is_good(status: &Value) -> bool {
     status["headline"]["severity"] == "good"
 }
@@ -80,14 +105,7 @@ async fn a_second_entrance_follows_the_active_site_and_outlives_it() {
     });
     assert_both_lead_to("gra", [first, second]);
 
-    let mut open = TcpStream::connect(second).unwrap();
-    open.set_read_timeout(Some(SOON)).unwrap();
-    lab.ask(&["switchover", "--to", "gra", "--empty", "--within", "1s"])
-        .assert_success();
-    assert!(open.read(&mut [0]).map_or_else(
-        |error| error.kind() == ErrorKind::ConnectionReset,
-        |length| length == 0
-    ));
+    empty_the_standby(&lab, second);
     let is_refused = || {
         TcpStream::connect(second).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     };

@@ -64,6 +64,8 @@ pub(super) fn are_possible() -> bool {
 /// Hosts on one switch, each with its own folders.
 pub(super) struct Hosts {
     pub(super) folder: tempfile::TempDir,
+    /// Addresses of the hosts that found the cluster.
+    pub(super) founders: &'static [&'static str],
     prefix: String,
 }
 
@@ -78,9 +80,23 @@ fn must(line: &str) {
 }
 
 impl Hosts {
+    /// Creates [`HOSTS`] in one shared network.
     pub(super) fn new() -> Self {
+        let this = Self::without_addresses(&HOSTS);
+        for host in this.servers().chain([DESK]) {
+            let ip = format!("ip -n {}", this.namespace(host));
+            must(&format!(
+                "{ip} addr add {host}/8 dev eth0 && {ip} route add 203.0.113.0/24 dev eth0"
+            ));
+        }
+        this
+    }
+
+    /// Connects `eth0` of these hosts, of [`SPARE`] and of [`DESK`] to the switch.
+    pub(super) fn without_addresses(founders: &'static [&'static str]) -> Self {
         let this = Self {
             folder: tempfile::tempdir().unwrap(),
+            founders,
             prefix: format!("tw-f{}", std::process::id()),
         };
         let switch = this.namespace("switch");
@@ -89,14 +105,13 @@ impl Hosts {
              link set br0 up"
         ));
 
-        for (number, host) in HOSTS.iter().chain([&SPARE, &DESK]).enumerate() {
+        for (number, host) in this.servers().chain([DESK]).enumerate() {
             let namespace = this.namespace(host);
             must(&format!(
                 "ip netns add {namespace} && ip -n {namespace} link set lo up && ip -n \
                  {namespace} link add eth0 type veth peer name port{number} netns {switch} && ip \
-                 -n {switch} link set port{number} master br0 up && ip -n {namespace} addr add \
-                 {host}/8 dev eth0 && ip -n {namespace} link set eth0 up && ip -n {namespace} \
-                 route add 203.0.113.0/24 dev eth0"
+                 -n {switch} link set port{number} master br0 up && ip -n {namespace} link set \
+                 eth0 up"
             ));
             for folder in ["etc/twinsite", "var/lib/twinsite", "run/twinsite"] {
                 fs::create_dir_all(this.of(host).join(folder)).unwrap();
@@ -111,6 +126,11 @@ impl Hosts {
             fs::set_permissions(programs.join(name), fs::Permissions::from_mode(0o755)).unwrap();
         }
         this
+    }
+
+    /// Returns the hosts that may run a node.
+    pub(super) fn servers(&self) -> impl Iterator<Item = &'static str> {
+        self.founders.iter().copied().chain([SPARE])
     }
 
     pub(super) fn namespace(&self, host: &str) -> String {
@@ -199,15 +219,14 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        let logs = HOSTS
-            .iter()
-            .chain([&SPARE])
+        let logs = self
+            .servers()
             .map(|host| self.of(host).join("var/lib/twinsite"));
         let found: Vec<_> = logs
             .flat_map(|folder| exits::in_logs(&folder, false))
             .collect();
 
-        for host in HOSTS.iter().copied().chain([SPARE, DESK, "switch"]) {
+        for host in self.servers().chain([DESK, "switch"]) {
             let namespace = self.namespace(host);
             // Kill the processes first, because they would keep a deleted namespace alive.
             sh(&format!(

@@ -1,7 +1,8 @@
 //! Types every command in the shell blocks of the guides for operators, on a cluster that the setup
-//! guide created.
+//! guide created in the recommended layout.
 
-use super::hosts::{self, DESK, HOSTS, Hosts, SPARE};
+use super::hosts::{self, DESK, Hosts, SPARE};
+use super::ovh::{FIRST_ENTRANCE, GRA, NEW_SBG_SERVER, SBG, SECOND_ENTRANCE, SPARE_SERVER};
 use super::{SOON, commands};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -17,6 +18,9 @@ const PAGES: &str = concat!(
     include_str!("../../../docs/guides/recovery.md"),
     include_str!("../../../docs/guides/access.md"),
 );
+
+/// The exit code of curl for a failed connection.
+const CANNOT_CONNECT: i32 = 7;
 
 /// An operator who follows the guides.
 struct Operator {
@@ -88,20 +92,17 @@ impl Operator {
         self.wait_for_standby("sbg");
     }
 
-    fn wait_for_vote(&mut self, id: u64) {
-        let votes = |member: &Value| {
-            member["id"] == id && member["votes"] == true && member["heard"] == true
-        };
-        self.wait("members list", "the new node's vote", |members| {
-            members.as_array().unwrap().iter().any(votes)
-        });
+    /// Runs a command that must exit with code 1, and returns all its output.
+    #[track_caller]
+    fn refused(&mut self, command: &str) -> String {
+        self.run(&format!("code=0; {command} 2>&1 || code=$?; [ $code = 1 ]"))
     }
 
     fn every_day(&mut self) {
         let check = self.line("twinsite check --config");
-        assert!(self.hosts.run(HOSTS[0], check).contains("RULE"));
+        assert!(self.hosts.run(GRA, check).contains("RULE"));
         self.wait_for_standby("sbg");
-        assert!(self.types("twinsite check --all", &[]).contains("sbg-2"));
+        assert!(self.types("twinsite check --all", &[]).contains("sbg-1"));
 
         for query in ["status", "explain", "events", "rto", "sessions"] {
             assert_ne!(self.types(&format!("twinsite {query}"), &[]), "");
@@ -126,7 +127,7 @@ impl Operator {
 
         assert!(self.run("twinsite status").contains("switch replacement"));
         let abort = self.line("twinsite abort");
-        self.run(&format!("code=0; {abort} || code=$?; [ $code = 1 ]")); // no move is in progress
+        self.refused(abort); // no move is in progress
         self.run("twinsite resume && twinsite upstream undrain gra-meet-1");
         self.return_to_gra();
         self.types("twinsite switchover --to sbg --empty", &[]);
@@ -134,6 +135,33 @@ impl Operator {
         self.wait_for_standby("sbg");
         self.types("twinsite sessions move", &[]);
         self.types("twinsite sessions stay", &[]);
+    }
+
+    /// The standby returns from its maintenance without its IPv6 address at first.
+    fn maintain_the_standby(&mut self) {
+        let refusal = self.refused("twinsite members wait sbg-1");
+        assert!(refusal.contains("--empty"), "{refusal}");
+
+        self.run("twinsite switchover --to gra --empty && twinsite members wait sbg-1");
+        assert_eq!(self.hosts.request(SECOND_ENTRANCE), Some(CANNOT_CONNECT));
+        assert_eq!(self.hosts.request(FIRST_ENTRANCE), Some(0));
+
+        let address = format!("{SECOND_ENTRANCE}/64 dev eth0");
+        let is_unable = |status: &Value| status["floating_ips"][1]["unable"][0].is_object();
+        self.hosts.run(SBG, &format!("ip address delete {address}"));
+        self.wait("status", "the missing address", is_unable);
+        let refusal = self.refused("twinsite switchover --return");
+        assert!(refusal.contains("is on no interface"), "{refusal}");
+
+        self.hosts
+            .run(SBG, &format!("ip address add {address} nodad"));
+        self.wait(
+            "status",
+            "a sound entrance that is still closed",
+            |status| !is_unable(status) && status["floating_ips"][1]["closure"]["manual"] == true,
+        );
+        self.types("twinsite switchover --return", &[]);
+        self.hosts.wait_for_entrances(SECOND_ENTRANCE);
     }
 
     fn change_the_specification(&mut self) {
@@ -209,16 +237,19 @@ impl Operator {
         self.run(status);
     }
 
-    fn restart_a_host(&mut self) {
+    fn upgrade_the_hosts(&mut self) {
         assert!(
             self.types("twinsite members wait", &[])
                 .contains("carries no connection")
         );
-        for upgrade in ["systemctl restart", "systemctl reload"] {
-            let line = self.line(upgrade);
-            self.hosts.run(HOSTS[0], line);
+        for (id, host) in (1..).zip(self.hosts.founders) {
+            for upgrade in ["systemctl restart", "systemctl reload"] {
+                let line = self.line(upgrade);
+                self.hosts.run(host, line);
+            }
+            self.hosts.wait_for_vote(id);
+            self.hosts.wait_for_entrances(SECOND_ENTRANCE);
         }
-        self.wait_for_vote(1);
     }
 
     /// Types a line that invites a host, runs the printed command there, and starts the host.
@@ -226,13 +257,30 @@ impl Operator {
         let command = self.with_client(line);
         self.hosts
             .invite(&command, |join| drop(self.hosts.run(host, join)));
-        self.hosts.run(host, &self.start);
-        self.wait_for_vote(id);
+        self.hosts.start_host(host, &self.start);
+        self.hosts.wait_for_vote(id);
+    }
+
+    /// The second entrance outlasts its node, and goes to the replacement.
+    fn remove_and_replace_the_standby(&mut self) {
+        let output = self.types("twinsite members remove", &[("NAME", "sbg-1")]);
+        assert!(output.contains("the entrance second is down"), "{output}");
+        assert!(!output.contains("fails over"), "{output}");
+        self.hosts.lose(SBG);
+        self.hosts.run(SBG, "rm -r /etc/twinsite/*");
+
+        let replace = self
+            .line("twinsite members replace")
+            .replace("gra-1", &format!("sbg-1 --server {NEW_SBG_SERVER}"));
+        self.bring_up(&replace, SBG, 4);
+        self.hosts.wait_for_entrances(SECOND_ENTRANCE);
     }
 
     fn change_hosts(&mut self) {
-        let add = self.line("twinsite members add").replace("10.1.0.2", SPARE);
-        self.bring_up(&add, SPARE, 6);
+        let add = self
+            .line("twinsite members add")
+            .replace("10.1.0.2", &format!("{SPARE} --server {SPARE_SERVER}"));
+        self.bring_up(&add, SPARE, 5);
         let rules = self.hosts.run(
             SPARE,
             "cd /; twinsite render firewall | nft -f -; nft list ruleset",
@@ -242,16 +290,22 @@ impl Operator {
             "{rules}"
         );
 
-        self.types("twinsite members remove", &[("NAME", "gra-3")]);
-        self.hosts.lose(HOSTS[0]);
-        self.hosts.run(HOSTS[0], "rm -r /etc/twinsite/*");
+        self.types("twinsite members remove", &[("NAME", "gra-2")]);
+        self.hosts.lose(GRA);
+        self.hosts.run(GRA, "rm -r /etc/twinsite/*");
         let is_lost = |member: &Value| member["id"] == 1 && member["heard"] == false;
         self.wait("members list", "the loss of gra-1", |members| {
             members.as_array().unwrap().iter().any(is_lost)
         });
 
+        self.hosts.wait_for_entrances(SECOND_ENTRANCE);
+        let provider = "simulate-provider --directory provider status";
+        self.wait(provider, "a route to the new standby", |view| {
+            view["addresses"][0]["routed_to"] == NEW_SBG_SERVER
+        });
+
         let replace = self.line("twinsite members replace");
-        self.bring_up(replace, HOSTS[0], 7);
+        self.bring_up(replace, GRA, 6);
         self.types("twinsite backup", &[]);
     }
 
@@ -259,32 +313,32 @@ impl Operator {
         let output = self.types("twinsite credentials withdraw gra-1", &[]);
         assert!(output.contains("gra-1 is cut off"), "{output}");
         self.types("twinsite members remove gra-1", &[]);
-        self.wait("members list", "four members", |members| {
-            members.as_array().unwrap().len() == 4
+        self.wait("members list", "two members", |members| {
+            members.as_array().unwrap().len() == 2
         });
-        self.hosts.lose(HOSTS[0]);
-        self.hosts.run(HOSTS[0], "rm -r /etc/twinsite/*");
+        self.hosts.lose(GRA);
+        self.hosts.run(GRA, "rm -r /etc/twinsite/*");
         let replace = self.line("twinsite members replace");
-        self.bring_up(replace, HOSTS[0], 8);
+        self.bring_up(replace, GRA, 7);
     }
 
     fn recover_on_sbg_1(&mut self) {
-        let survivor = HOSTS[2];
+        let survivor = SBG;
         self.hosts.run(survivor, "systemctl stop twinsite-node");
-        for host in HOSTS
-            .into_iter()
-            .chain([SPARE])
-            .filter(|host| *host != survivor)
-        {
+        for host in self.hosts.servers().filter(|host| *host != survivor) {
             self.hosts.lose(host);
         }
 
-        let recover = self.line("twinsite recover");
-        self.hosts.run(survivor, recover);
+        let recover = self
+            .line("twinsite recover")
+            .replace(" --lost gra-2", "")
+            .replace(" --lost sbg-2", "");
+        self.hosts.run(survivor, &recover);
         self.hosts.run(survivor, &self.start);
         self.wait("members list", "a cluster of one node", |members| {
             members.as_array().unwrap().len() == 1
         });
+        self.hosts.wait_for_entrances(SECOND_ENTRANCE);
     }
 }
 
@@ -294,10 +348,9 @@ fn the_guides_for_operators_work_as_typed() {
         return;
     }
 
-    let hosts = Hosts::new();
-    let [_, found, _, bring, start, ask] =
-        commands("## From servers to a cluster").try_into().unwrap();
-    hosts.run(DESK, &(found + &bring));
+    let hosts = Hosts::at_ovh();
+    let [_, _, found, _, start, ask] = commands("## From servers to a cluster").try_into().unwrap();
+    hosts.found_at_ovh(&found);
     hosts.start_all(&start, &ask);
 
     let mut operator = Operator {
@@ -309,7 +362,10 @@ fn the_guides_for_operators_work_as_typed() {
     operator.change_the_specification();
     operator.confirm_a_change();
     operator.manage_certificates();
-    operator.restart_a_host();
+    operator.upgrade_the_hosts();
+    operator.return_to_gra();
+    operator.maintain_the_standby();
+    operator.remove_and_replace_the_standby();
     operator.change_hosts();
     operator.exclude_a_stolen_host();
     operator.recover_on_sbg_1();

@@ -4667,6 +4667,9 @@ pub struct SetEntranceRequest {
     pub open: bool,
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
+    /// Refuses only new connections. A later call without this field ends the open ones. Needs format 18.
+    #[prost(bool, tag = "5")]
+    pub keep_connections: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetEntranceResponse {

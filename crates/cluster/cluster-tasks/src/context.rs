@@ -10,6 +10,7 @@ use crate::address::provider_calls::ProviderStatusMap;
 use crate::address::routes::Routes;
 use crate::leader::controller_task::ControllerHandle;
 use crate::observe::faults::Faults;
+use crate::observe::isolation::SignsOfLife;
 use crate::peer::margins::Margins;
 use crate::peer::peers::PeerRpc;
 use crate::peer::quorum::QuorumWatch;
@@ -42,6 +43,8 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     pub ip_driver: FloatingIpHandles,
     /// Whether a quorum is known to exist.
     pub quorum: QuorumWatch,
+    /// Whether the first entrances serve, while this node knows of no quorum.
+    pub(crate) signs_of_life: SignsOfLife,
     /// The providers for which this host has credentials.
     pub provider_statuses: ProviderStatusMap,
     /// The other nodes that respond to pings.
@@ -97,6 +100,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             stop,
             ip_driver: FloatingIpHandles::default(),
             quorum: QuorumWatch::default(),
+            signs_of_life: SignsOfLife::default(),
             provider_statuses,
             peers_heard: Arc::default(),
             margins: Margins::default(),

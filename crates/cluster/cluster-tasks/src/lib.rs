@@ -56,7 +56,7 @@ pub use observe::report_builder::{
     ClientActivity, HostFacts, HostObservations, PreflightFailures, ProxyFacts, ReportBuilder,
     unable_to_serve,
 };
-pub use observe::sender::{ProbeSender, ProbeTarget, Responder};
+pub use observe::sender::{PortState, ProbeSender, ProbeTarget, Responder};
 pub use peer::margins::{Margins, MeasuredMargins};
 pub use peer::peer_requests::PeerRequestHandler;
 pub use peer::peers::{PeerRpc, ReleaseAck, ReportAck};

@@ -94,6 +94,8 @@ pub struct StateReconciler<M: NodeRuntime, P: PeerRpc, S: NodeHooks> {
     drains: Drains,
     /// The second entrances that refuse clients.
     closed: BTreeSet<FloatingIpName>,
+    /// The closed entrances whose open connections continue.
+    draining: BTreeSet<FloatingIpName>,
     started_at: BootTime,
 }
 
@@ -117,6 +119,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             arrivals: Arrivals::default(),
             drains: Drains::default(),
             closed: BTreeSet::new(),
+            draining: BTreeSet::new(),
             started_at: M::boot_now(),
         }
     }
@@ -134,13 +137,13 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             // Shows in the node's table of tasks that this task has completed a pass.
             record_task_progress();
 
-            // A pending arrival waits for a provider's route. A closed entrance opens after a long
-            // time without a quorum, because the first entrance may be lost. Neither event brings a
-            // new revision, so a timer checks both. It has the pace of this node's reports to the
-            // leader, whose responses bring the routes and the quorum's age.
+            // A pending arrival waits for a provider's route. Without a quorum, an entrance may
+            // close or open. Neither event brings a new revision, so a timer checks both. It has
+            // the pace of this node's reports to the leader, whose responses bring the routes and
+            // the quorum's age.
             let until_check = (checked_at + report_interval(&timing(&raft))).since(M::boot_now());
-            let needs_check =
-                !self.arrivals.are_completed() || closures::has_closure(&self.applied);
+            let needs_check = !self.arrivals.are_completed()
+                || closures::may_change(&self.applied, self.context.me);
 
             tokio::select! {
                 biased;
@@ -221,7 +224,47 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             .quorum
             .age::<M>()
             .unwrap_or_else(|| M::boot_now().since(self.started_at));
-        closures::closed_entrances(state, age)
+        let first_serves =
+            |second: &FloatingIpName| self.context.signs_of_life.are_fresh(second, M::boot_now());
+
+        let mut closed = closures::ordered(state, age);
+        closed.extend(closures::isolated(
+            state,
+            self.context.me,
+            age,
+            first_serves,
+        ));
+        closed
+    }
+
+    /// Logs the changes that this node has decided alone. The leader's orders are events.
+    fn log_own_closures(&self, state: &State, closed: &BTreeSet<FloatingIpName>) {
+        for ip in closed
+            .difference(&self.closed)
+            .filter(|ip| state.closure(ip).is_none())
+        {
+            tracing::warn!(
+                %ip,
+                "entrance closed: this node is cut off, and the first entrance serves"
+            );
+        }
+        for ip in self.closed.difference(closed) {
+            tracing::info!(%ip, "entrance opened");
+        }
+    }
+
+    /// Makes the responses at a draining entrance ask clients to reconnect. Their next connection
+    /// goes to the first entrance.
+    fn drain_entrances(&mut self, state: &State) {
+        let mut draining = self.closed.clone();
+        draining.retain(|ip| state.is_entrance_draining(ip));
+
+        if let Some(traffic) = &self.traffic {
+            for ip in draining.symmetric_difference(&self.draining) {
+                traffic.connections.set_draining(ip, draining.contains(ip));
+            }
+        }
+        self.draining = draining;
     }
 
     fn disconnect_closed(&self) {
@@ -236,7 +279,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             .connections
             .served()
             .into_iter()
-            .filter(|ip| self.closed.contains(ip))
+            .filter(|ip| self.closed.contains(ip) && !self.draining.contains(ip))
         {
             let connections = Arc::clone(&traffic.connections);
             let closing = async move {
@@ -270,7 +313,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
         let closed = self.closed_entrances(state);
         let closures_changed = closed != self.closed;
+        self.log_own_closures(state, &closed);
         self.closed = closed;
+        self.drain_entrances(state);
         self.reconcile_drivers(state, is_new_spec, closures_changed);
 
         // The order in which voters stand for election depends on the sites of the owners.

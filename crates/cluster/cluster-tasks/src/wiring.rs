@@ -169,6 +169,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
         } = self;
         PeerRequestHandler {
             me: *me,
+            quorum: self.quorum.clone(),
             peers: peers.clone(),
             controller_task: controller_task.clone(),
             raft: raft.clone(),

@@ -239,6 +239,9 @@ pub struct CloseEntrance {
     /// Whether an operator orders it.
     #[prost(bool, tag = "3")]
     pub is_manual: bool,
+    /// Since format 18. Whether the open connections continue.
+    #[prost(bool, tag = "4")]
+    pub keeps_connections: bool,
 }
 /// Ends the closure of a second entrance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1260,6 +1263,9 @@ pub struct SnapshotClosure {
     /// Number of automatic closures that came shortly before it.
     #[prost(uint32, tag = "5")]
     pub repeats: u32,
+    /// Since format 18. Whether the open connections continue.
+    #[prost(bool, tag = "6")]
+    pub keeps_connections: bool,
 }
 /// Owners that were given an address and did not serve it.
 #[derive(Clone, PartialEq, ::prost::Message)]

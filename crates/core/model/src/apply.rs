@@ -183,9 +183,12 @@ impl State {
             }
             Command::RecordOutages { outages } => Ok(self.record_outages(outages)),
             // An entrance is one of a service's addresses. A closed one refuses its clients.
-            Command::CloseEntrance { ip, why, is_manual } => {
-                self.close_entrance(ip, why, *is_manual)
-            }
+            Command::CloseEntrance {
+                ip,
+                why,
+                is_manual,
+                keeps_connections,
+            } => self.close_entrance(ip, why, *is_manual, *keeps_connections),
             Command::OpenEntrance { ip, why } => Ok(self.open_entrance(ip, why)),
             Command::PutNode { node } => self.put_node(revision, node),
             Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),

@@ -355,6 +355,8 @@ pub enum Command {
         why: String,
         /// Whether an operator orders it.
         is_manual: bool,
+        /// Whether the open connections continue.
+        keeps_connections: bool,
     },
     /// Ends the closure of a second entrance.
     OpenEntrance {
@@ -414,7 +416,11 @@ impl Command {
             Self::RecordOutages { outages } if outages.iter().any(|it| it.route.is_some()) => {
                 Format::ROUTE_OUTAGES
             }
-            Self::ConfirmTrial { .. } => Format::ROUTE_OUTAGES,
+            Self::ConfirmTrial { .. }
+            | Self::CloseEntrance {
+                keeps_connections: true,
+                ..
+            } => Format::ROUTE_OUTAGES,
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,
             Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => {

@@ -150,13 +150,19 @@ pub enum DisabledRule {
     EntranceNeverCloses,
     /// Second entrance: stays closed when the first is lost.
     EntranceStaysClosed,
+    /// Second entrance: stays open whatever the grade of its node.
+    EntranceGradeIgnored,
+    /// Second entrance: closes only by the leader's order.
+    IsolatedEntranceStaysOpen,
+    /// Second entrance: closes without a quorum, even if the first is lost.
+    LastEntranceCloses,
     /// Forecast: counts every voter that reports, whatever its disk and its links.
     HeardVoterCounts,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 70] = [
+    pub const ALL: [Self; 73] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -226,6 +232,9 @@ impl DisabledRule {
         Self::EntrancesApart,
         Self::EntranceNeverCloses,
         Self::EntranceStaysClosed,
+        Self::EntranceGradeIgnored,
+        Self::IsolatedEntranceStaysOpen,
+        Self::LastEntranceCloses,
         Self::HeardVoterCounts,
     ];
 

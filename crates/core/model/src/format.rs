@@ -54,7 +54,8 @@ impl Format {
     /// of earlier specifications.
     pub const EXCLUSIONS: Self = Self(17);
     /// Adds the outages of single routes, and trials that need a confirmation. A trial outlasts
-    /// later changes, and goes back to the last specification that was not on trial.
+    /// later changes, and goes back to the last specification that was not on trial. A closed
+    /// entrance can keep its connections, and the node of a fixed entrance can be removed.
     pub const ROUTE_OUTAGES: Self = Self(18);
     /// The newest format that this program reads and writes.
     pub const NEWEST: Self = Self::ROUTE_OUTAGES;

@@ -305,10 +305,19 @@ impl ClusterSpec {
             || self.floating_ips.iter().any(|ip| !ip.tls_ports.is_empty())
     }
 
-    /// Returns the specification without the Redis servers of removed nodes. The cluster keeps them
-    /// for the replacements.
+    /// Returns the specification without the Redis servers and fixed entrances of removed nodes.
+    /// The cluster keeps them for the replacements.
     #[must_use]
     pub fn without_orphans(&self) -> Self {
+        let is_member = |name: &NodeName| self.node_named(name).is_some();
+        let mut spec = self.without_orphaned_servers();
+        spec.floating_ips
+            .retain(|ip| ip.node.as_ref().is_none_or(is_member));
+        spec
+    }
+
+    /// Returns the specification without the Redis servers of removed nodes.
+    pub(crate) fn without_orphaned_servers(&self) -> Self {
         let mut spec = self.clone();
         spec.redis
             .servers

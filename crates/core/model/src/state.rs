@@ -453,6 +453,12 @@ impl State {
             .filter(|closure| closure.ended.is_none())
     }
 
+    /// Whether a second entrance refuses new connections, and keeps the open ones.
+    pub fn is_entrance_draining(&self, ip: &FloatingIpName) -> bool {
+        self.closure(ip)
+            .is_some_and(|closure| closure.keeps_connections)
+    }
+
     /// Returns the site that gets the new clients of an address: that of the first entrance's
     /// owner.
     pub fn active_site(&self, ip: &FloatingIpSpec) -> Option<&SiteName> {

@@ -842,6 +842,9 @@ pub struct PingResponse {
     /// The addresses from which the responding host sends through its default routes, one for each address family.
     #[prost(string, repeated, tag = "3")]
     pub public_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the responding node knows of a quorum.
+    #[prost(bool, tag = "4")]
+    pub knows_quorum: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProposeCommandRequest {

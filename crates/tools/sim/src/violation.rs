@@ -64,6 +64,9 @@ pub enum Rule {
     /// A second entrance that is cut off from the active site closes in time, and no address moves
     /// for it.
     CutEntranceCloses,
+    /// Under one lasting fault, a second entrance keeps its clients out only for a bounded time
+    /// longer.
+    SecondEntranceDoesNoHarm,
     /// A node whose certificate is withdrawn gets no later entry.
     WithdrawnLearnsNothing,
     /// No assertion fails.

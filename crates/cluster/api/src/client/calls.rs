@@ -290,6 +290,20 @@ impl Client {
             floating_ip,
             open,
             reason,
+            keep_connections: false,
+        };
+        let answer = call!(self, MaintenanceServiceClient, set_entrance, request);
+        Ok(Revision(answer.await?.revision))
+    }
+
+    /// Closes a second entrance to new connections, and keeps the open ones.
+    pub async fn drain_entrance(&self, ip: &str, reason: &str) -> Result<Revision, ApiError> {
+        let request = v1::SetEntranceRequest {
+            mutation: Some(new_mutation()),
+            floating_ip: ip.to_owned(),
+            open: false,
+            reason: reason.to_owned(),
+            keep_connections: true,
         };
         let answer = call!(self, MaintenanceServiceClient, set_entrance, request);
         Ok(Revision(answer.await?.revision))

@@ -134,6 +134,7 @@ impl MaintenanceService for Service {
                 ip,
                 why,
                 is_manual: true,
+                keeps_connections: request.keep_connections,
             }
         };
         let revision = self

@@ -16,6 +16,7 @@ pub(crate) mod quality;
 mod series;
 mod targets;
 
+use super::isolation;
 use super::sender::ProbeSender;
 use crate::context::NodeContext;
 use crate::peer::peers::PeerRpc;
@@ -28,11 +29,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use targets::Targets;
+use targets::{Targets, is_comparable};
 use tokio::sync::watch;
 use twinsite_controller::{FaultKind, ObserverView, PathFault, PathQuality, PathView};
 use twinsite_floating_ip::ClientPath;
-use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, NodeId, State};
 
 /// Interval at which the host's addresses, its load and the targets of the probes are updated.
@@ -91,6 +92,7 @@ pub struct PathMonitor<M: NodeRuntime, P: PeerRpc, N> {
     context: Arc<NodeContext<M, P>>,
     network: N,
     found: watch::Sender<Arc<PathFindings>>,
+    sender: Arc<dyn ProbeSender>,
     probes: PathProbes,
     is_busy: bool,
     own: BTreeMap<FloatingIpName, OwnPath>,
@@ -111,7 +113,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             context,
             network,
             found: watch::Sender::default(),
-            probes: PathProbes::new(sender),
+            probes: PathProbes::new(Arc::clone(&sender)),
+            sender,
             is_busy: false,
             own: BTreeMap::new(),
             observers: BTreeMap::new(),
@@ -241,6 +244,10 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let survey = self.network.survey(spec, !measured.is_empty());
         self.is_busy = survey.is_busy;
 
+        isolation::look_for_life(&self.context, &self.sender, state, |node| {
+            self.last_public_addresses(spec, node, &survey)
+        });
+
         // A probe of an address that this host has too would never leave the host.
         let public_addresses = |node: NodeId| {
             let addresses = self.network.public_addresses(node).into_iter();
@@ -288,6 +295,31 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 .flat_map(|observer| observer.targets.all())
                 .collect(),
         );
+    }
+
+    /// Returns the public addresses of a node that may no longer respond; `None` if the node runs
+    /// on this machine. A process that has never reached the node knows only its site's media
+    /// address.
+    fn last_public_addresses(
+        &self,
+        spec: &ClusterSpec,
+        node: &NodeSpec,
+        survey: &HostSurvey,
+    ) -> Option<Vec<IpAddr>> {
+        self.network.remote_address(node.peer)?;
+
+        let mut addresses = self.network.public_addresses(node.id);
+        if addresses.is_empty() {
+            addresses.extend(spec.site(&node.site)?.announced_ip);
+        }
+
+        let is_public = |own: &IpAddr| {
+            spec.floating_ips
+                .iter()
+                .any(|ip| is_comparable(*own, ip.address))
+        };
+        addresses.retain(|address| is_public(address) && !survey.addresses.contains(address));
+        Some(addresses)
     }
 
     /// Judges this node's path to the clients of each address that it may own. The evidence is the

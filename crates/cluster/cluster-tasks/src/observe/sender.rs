@@ -1,6 +1,6 @@
 //! Single probes, which the node's kernel sends.
 
-use super::paths::quality::{ProbeOutcome, ProbeSize};
+use super::paths::quality::{PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSize};
 use futures_util::future::BoxFuture;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -31,6 +31,17 @@ pub enum ProbeTarget {
     HostPort(SocketAddr),
 }
 
+/// The response of a TCP port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortState {
+    /// A program listens.
+    Open,
+    /// The host responds, but no program listens.
+    Refused,
+    /// No host responds.
+    Silent,
+}
+
 /// Sends one probe at a time. An error is one line, and equal causes have equal text.
 pub trait ProbeSender: Send + Sync {
     /// Returns the address that a connection is really made to, which differs in a translating
@@ -44,7 +55,21 @@ pub trait ProbeSender: Send + Sync {
     ) -> BoxFuture<'_, Result<Responder, String>>;
     /// Opens a connection, and closes it.
     fn connect(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<(), String>>;
-    /// Probes a path, for at most
-    /// [`PATH_PROBE_TIMEOUT`](super::paths::quality::PATH_PROBE_TIMEOUT).
+    /// Probes a path, for at most [`PATH_PROBE_TIMEOUT`].
     fn probe_path(&self, target: ProbeTarget, size: ProbeSize) -> BoxFuture<'_, ProbeOutcome>;
+
+    /// Probes a port of a host's own address.
+    fn port_state(&self, address: SocketAddr) -> BoxFuture<'_, PortState> {
+        Box::pin(async move {
+            let path = self.probe_path(ProbeTarget::HostPort(address), ProbeSize::Small);
+            if path.await == ProbeOutcome::Unconnected {
+                return PortState::Silent;
+            }
+
+            match self.connect(address, PATH_PROBE_TIMEOUT).await {
+                Ok(()) => PortState::Open,
+                Err(_) => PortState::Refused,
+            }
+        })
+    }
 }

@@ -1,7 +1,7 @@
 //! Handles requests from authenticated peers.
 
 use super::peers::{PeerRpc, ReleaseAck, ReportAck};
-use super::quorum::confirmed_ago;
+use super::quorum::{QuorumWatch, confirmed_ago};
 use crate::leader::controller_task::{ControllerBusy, ControllerHandle};
 use crate::redis::{self, PermitGrant};
 use crate::runtime::NodeRuntime;
@@ -22,6 +22,7 @@ pub struct PeerRequestHandler<M: NodeRuntime, P: PeerRpc> {
     pub peers: P,
     pub controller_task: ControllerHandle,
     pub raft: Consensus<M>,
+    pub quorum: QuorumWatch,
 }
 
 impl<M: NodeRuntime, P: PeerRpc> Clone for PeerRequestHandler<M, P> {
@@ -31,11 +32,19 @@ impl<M: NodeRuntime, P: PeerRpc> Clone for PeerRequestHandler<M, P> {
             peers: self.peers.clone(),
             controller_task: self.controller_task.clone(),
             raft: self.raft.clone(),
+            quorum: self.quorum.clone(),
         }
     }
 }
 
 impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
+    /// Whether this node has just known of a quorum. The caller asks after half the long delay
+    /// without one. So a node that lost the quorum together with the caller says no.
+    pub fn knows_quorum(&self) -> bool {
+        let age_max = self.timing().detection_time() / 4;
+        self.quorum.age::<M>().is_some_and(|age| age < age_max)
+    }
+
     /// Handles a node's report.
     pub async fn report(&self, report: NodeReport) -> Result<ReportAck, ControllerBusy> {
         self.controller_task.report(report)?;

@@ -67,6 +67,11 @@ pub trait PeerRpc: Clone + Send + Sync + 'static {
         self.ping(to, timeout)
     }
 
+    /// Whether a node responds that it knows of a quorum. The default suits a node without peers.
+    fn knows_quorum(&self, _to: NodeId, _timeout: Duration) -> impl Future<Output = bool> + Send {
+        std::future::ready(false)
+    }
+
     /// Sends a lease renewal to a node.
     fn renew(
         &self,

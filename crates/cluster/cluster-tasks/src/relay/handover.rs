@@ -155,14 +155,21 @@ impl Relay {
         }
 
         let is_planned = keeps_connections(operation.kind, operation.reason);
+        // These faults ended with the process that had them. Any other fault may last, and kept
+        // connections would stay with it.
+        let was_process_lost = matches!(
+            operation.reason,
+            Reason::OwnerStopped
+                | Reason::OwnerReleased
+                | Reason::OwnerRestarted
+                | Reason::OwnerSilent
+        );
         match from.incarnation.cmp(&incarnation) {
             // The move takes the address from this very process.
             Ordering::Equal => is_planned,
             // The move takes it from an earlier process of this node. After that reload or restart,
             // this process accepts clients until the provider has changed the route.
-            Ordering::Less => {
-                ip.provider.is_routed() && (is_planned || operation.reason == Reason::OwnerStopped)
-            }
+            Ordering::Less => ip.provider.is_routed() && (is_planned || was_process_lost),
             // A later process of this node was the owner.
             Ordering::Greater => false,
         }

@@ -11,6 +11,7 @@
 //! that node is the owner. The *carrier* is the signal on a network cable. `Outside` is the
 //! evidence from other nodes' probes and from the clients' traffic.
 
+pub(crate) mod entrance;
 pub(crate) mod finding;
 mod observer;
 mod outside;

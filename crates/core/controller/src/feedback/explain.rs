@@ -245,6 +245,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
         Preference {
             near,
             last: owner,
+            lost_host: owner,
             ..Preference::default()
         },
     );

@@ -339,6 +339,11 @@ impl Journal<'_> {
             return Fitness::Gone("the target is not in the specification any more".to_owned());
         };
 
+        // The withdrawal of a changed address names a placeholder while no candidate runs.
+        if self.ip.is_fixed() && !self.view.spec.is_candidate(self.ip, node.id) {
+            return Fitness::Gone(format!("the host of {} lacks the address", node.name));
+        }
+
         // The state rejects an assignment to any incarnation but the node's current one.
         let recorded = self
             .view

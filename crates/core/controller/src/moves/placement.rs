@@ -23,6 +23,7 @@ use super::rule_result::RuleResult;
 use super::rules::{self, MoveUrgency};
 use super::wait_reason::WaitReason;
 use crate::evidence::grade::{self, Evidence, Grade, Impact};
+use crate::evidence::site_health;
 use crate::evidence::view::View;
 use crate::feedback::notice::Decision;
 use crate::lease::messages::ReleaseSource;
@@ -155,6 +156,8 @@ pub(crate) struct Preference<'a> {
     pub(crate) first: Option<NodeId>,
     /// The node that comes after the others, except those with a fault that weighs more in `Rank`.
     pub(crate) last: Option<NodeId>,
+    /// The node whose whole host may be lost. The upstreams on that host count as unhealthy.
+    pub(crate) lost_host: Option<NodeId>,
     /// A program version that crashes its nodes. Nodes with other versions come first.
     pub(crate) fatal_version: Option<&'a str>,
 }
@@ -304,10 +307,18 @@ fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bo
                 matches!(found.evidence, Evidence::Upstreams | Evidence::Route)
             })
     };
-    let is_first = view.state.history.is_empty() && view.owner(&ip.name).is_none();
+    let is_first = is_first_placement(view, ip) && view.owner(&ip.name).is_none();
     let lacks_verdicts = view.state.verdicts.len() < view.spec.upstreams.len();
     let is_founding = is_first && (lacks_verdicts || view.spec.candidates(ip).any(is_unready));
     view.now < view.ready_at() && (is_founding || view.node(target.node).is_some_and(is_starting))
+}
+
+/// Whether no address has moved since the founding or the recovery. Another address does not count
+/// if it is a second entrance, which may have fewer candidates to wait for.
+fn is_first_placement(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
+    view.state.history.iter().all(|made| {
+        made.ip != ip.name && view.ip(&made.ip).is_some_and(|other| other.joins.is_some())
+    })
 }
 
 /// Returns the time until which a routed address waits for the restart of its crashed owner, if
@@ -336,7 +347,7 @@ fn reload_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Optio
 /// Finds the most urgent reason to move an address.
 fn move_need(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> MoveNeed {
     let Some(owner) = owner else {
-        let is_recovered = view.state.generation.0 > 1 && view.state.history.is_empty();
+        let is_recovered = view.state.generation.0 > 1 && is_first_placement(view, ip);
         let reason = if is_recovered {
             Reason::Recovery
         } else {
@@ -480,6 +491,18 @@ pub(crate) fn ranked<'a>(
             .map(|recorded| recorded.version.as_str())
     };
 
+    // The verdicts on a lost host's upstreams come after the failover, and would cause another.
+    let lost_host = preference.lost_host.and_then(|node| view.node(node));
+    let lost_upstreams = lost_host.map_or(0, |node| site_health::healthy_on_host(view, node));
+    let healthy_at = |site: &SiteName| {
+        let healthy = view.health(site).healthy;
+        if lost_host.is_some_and(|node| node.site == *site) {
+            healthy.saturating_sub(lost_upstreams)
+        } else {
+            healthy
+        }
+    };
+
     // The criteria count in the order in which `Rank` declares them, and lower is better.
     let rank = |node: &NodeSpec| {
         Some(Rank {
@@ -490,7 +513,7 @@ pub(crate) fn ranked<'a>(
             runs_fatal_version: preference.fatal_version.is_some()
                 && preference.fatal_version == version(node),
             is_last_choice: preference.last == Some(node.id),
-            is_at_unhealthy_site: view.health(&node.site).healthy < view.healthy_min(),
+            is_at_unhealthy_site: healthy_at(&node.site) < view.healthy_min(),
             lacks_store: rules::lacks_store(view, node),
             is_degraded: rules::is_degraded(view, node),
             is_not_first_choice: preference.first != Some(node.id),
@@ -591,7 +614,9 @@ fn choose(
             continue;
         }
 
-        let kind = kind_of(cause.reason, owner_node == Some(node.id));
+        // A replaced host has a new id, but a fixed entrance stays with the node of its name.
+        let is_same_node = owner_node == Some(node.id) || ip.is_fixed();
+        let kind = kind_of(cause.reason, is_same_node);
         // In an outage, the rules that are only precautions forbid nothing.
         let urgency = MoveUrgency {
             automatic: true,
@@ -627,6 +652,9 @@ fn preference_for<'a>(
     let mut preference = Preference {
         fatal_version: owner
             .and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
+        // An owner that still reports has only missed its grants.
+        lost_host: owner_node
+            .filter(|node| cause.reason == Reason::OwnerSilent && !view.contact(*node).is_heard()),
         ..Preference::default()
     };
 

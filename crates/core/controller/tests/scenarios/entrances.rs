@@ -1,8 +1,11 @@
-//! A second entrance closes while it is cut off, but never when that would harm its clients.
+//! A second entrance closes while it serves worse than the first, but never when that would harm
+//! its clients.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
-use twinsite_controller::{Headline, OperatorAction, OperatorRefusal, ReleaseSource, Summary};
+use twinsite_controller::{
+    FaultKind, Headline, NodeReport, OperatorAction, OperatorRefusal, ReleaseSource, Summary,
+};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{
     BootTime, Command, FailoverStats, FloatingIpName, MoveKind, MoveRequest, MoveTarget, Verdict,
@@ -93,6 +96,61 @@ fn a_cut_closes_it_and_a_flapping_link_must_work_for_longer() {
 }
 
 #[test]
+fn the_grade_of_its_node_closes_it_until_the_repair() {
+    let mut cluster = cluster();
+    cluster.adjust_report = |report| {
+        if report.node == SBG_1 {
+            let seen = report.floating_ips.entry(second()).or_default();
+            seen.unable = Some("its certificate has expired".to_owned());
+        }
+    };
+    cluster.run_until("the closure", is_closed);
+    cluster.run(20 * SECOND);
+    let closure = cluster.core.state.closure(&second()).unwrap();
+    assert_eq!(
+        (&*closure.why, closure.repeats),
+        ("sbg-1: its certificate has expired", 0)
+    );
+
+    cluster.adjust_report = |_| {};
+    cluster.run_until("the opening", |cluster| !is_closed(cluster));
+}
+
+#[test]
+fn a_fault_closes_it_only_if_the_first_entrance_lacks_that_fault() {
+    fn lose_files(report: &mut NodeReport) {
+        report.faults.insert(FaultKind::Files, "no root".to_owned());
+    }
+
+    let mut cluster = cluster();
+    cluster.adjust_report = lose_files;
+    assert_stays_open(&mut cluster);
+
+    cluster.adjust_report = |report| {
+        if report.node == SBG_1 {
+            lose_files(report);
+        }
+    };
+    cluster.run_until("the closure", is_closed);
+}
+
+#[test]
+fn an_election_a_restart_of_the_witness_and_a_brief_cut_leave_it_open() {
+    let mut cluster = cluster();
+    cluster.elect();
+    assert_stays_open(&mut cluster);
+
+    cluster.silent.insert(WITNESS);
+    assert_stays_open(&mut cluster);
+    cluster.silent.clear();
+
+    cut(&mut cluster);
+    cluster.run(SECOND);
+    cluster.cut_off.clear();
+    assert_stays_open(&mut cluster);
+}
+
+#[test]
 fn it_stays_open_during_a_pause() {
     let mut cluster = cluster();
     cluster
@@ -131,6 +189,7 @@ fn the_only_ipv4_address_never_closes() {
             ip,
             why: String::new(),
             is_manual: true,
+            keeps_connections: false,
         };
         assert!(
             cluster
@@ -149,6 +208,7 @@ fn a_manual_closure_lasts_until_the_first_is_lost() {
         ip: second(),
         why: "maintenance".to_owned(),
         is_manual: true,
+        keeps_connections: false,
     };
     cluster.request(OperatorAction::Propose(close)).unwrap();
     cluster.run(10 * SECOND);

@@ -4,8 +4,8 @@
 //! in its key `joins`. A *closure* is the time in which a second entrance refuses its clients. It
 //! is *manual* if an operator ordered it, and otherwise comes from the leader's controller.
 //!
-//! The *controller* makes the cluster's automatic decisions. It closes a second entrance whose node
-//! cannot reach the upstream servers or the Redis that the first entrance uses.
+//! The *controller* makes the cluster's automatic decisions. It closes a second entrance that
+//! serves worse than the first.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
@@ -28,6 +28,7 @@ impl State {
         ip: &FloatingIpName,
         why: &str,
         is_manual: bool,
+        keeps_connections: bool,
     ) -> HandlerResult {
         let spec = self.spec.as_ref().ok_or(Refusal::NoSpec)?;
         let entrance = spec
@@ -40,12 +41,13 @@ impl State {
             return Err(Refusal::EntranceMustStayOpen(ip.clone()));
         }
 
-        // A closed entrance stays as it is, with one exception. An operator's closure replaces an
-        // automatic one, which would end automatically.
-        if self
-            .closure(ip)
-            .is_some_and(|running| running.is_manual || !is_manual)
-        {
+        // A closed entrance stays as it is, with two exceptions. An operator's closure replaces an
+        // automatic one, which would end automatically. An operator also ends kept connections.
+        let replaces = |running: &Closure| {
+            let ends_connections = running.keeps_connections && !keeps_connections;
+            is_manual && (!running.is_manual || ends_connections)
+        };
+        if self.closure(ip).is_some_and(|running| !replaces(running)) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
 
@@ -71,6 +73,7 @@ impl State {
             ended: None,
             why: why.clone(),
             is_manual,
+            keeps_connections,
             repeats,
         });
 

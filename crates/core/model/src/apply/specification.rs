@@ -434,8 +434,13 @@ impl State {
         let mut spec = ClusterSpec::clone(&known);
         spec.nodes.retain(|known| known.id != node);
         if !by_node {
-            // The node's Redis server entry stays for its replacement.
-            check_no_new_errors(&known, &spec.without_orphans())?;
+            // The node's Redis server and fixed entrance stay for its replacement.
+            let checked = if self.format >= Format::ROUTE_OUTAGES {
+                spec.without_orphans()
+            } else {
+                spec.without_orphaned_servers()
+            };
+            check_no_new_errors(&known, &checked)?;
         }
 
         self.retired_nodes.insert(node);

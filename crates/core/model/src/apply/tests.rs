@@ -5,6 +5,7 @@ mod availability;
 mod clock;
 mod drills;
 mod dynamic;
+mod entrances;
 mod journal;
 mod members;
 mod outages;

@@ -189,10 +189,16 @@ pub(super) fn write(command: &Command) -> Wire {
             duration_ns: write_nanos(*duration),
             needs_confirmation: *needs_confirmation,
         }),
-        Command::CloseEntrance { ip, why, is_manual } => Wire::CloseEntrance(wire::CloseEntrance {
+        Command::CloseEntrance {
+            ip,
+            why,
+            is_manual,
+            keeps_connections,
+        } => Wire::CloseEntrance(wire::CloseEntrance {
             ip: write_name(ip),
             why: why.clone(),
             is_manual: *is_manual,
+            keeps_connections: *keeps_connections,
         }),
         Command::OpenEntrance { ip, why } => Wire::OpenEntrance(wire::OpenEntrance {
             ip: write_name(ip),
@@ -422,6 +428,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             ip: read_name(c.ip, "ip")?,
             why: c.why,
             is_manual: c.is_manual,
+            keeps_connections: c.keeps_connections,
         },
         Wire::OpenEntrance(c) => Command::OpenEntrance {
             ip: read_name(c.ip, "ip")?,

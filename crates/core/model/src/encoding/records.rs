@@ -68,6 +68,7 @@ pub(super) fn write_closure(closure: &Closure) -> wire::SnapshotClosure {
         ended_ms: closure.ended.map(|ended| ended.0),
         why: closure.why.clone(),
         is_manual: closure.is_manual,
+        keeps_connections: closure.keeps_connections,
         repeats: closure.repeats,
     }
 }
@@ -78,6 +79,7 @@ pub(super) fn read_closure(closure: wire::SnapshotClosure) -> Closure {
         ended_ms,
         why,
         is_manual,
+        keeps_connections,
         repeats,
     } = closure;
     Closure {
@@ -85,6 +87,7 @@ pub(super) fn read_closure(closure: wire::SnapshotClosure) -> Closure {
         ended: ended_ms.map(WallTime),
         why,
         is_manual,
+        keeps_connections,
         repeats,
     }
 }

@@ -250,6 +250,17 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
         ));
     }
 
+    let mut closures = state
+        .floating_ips
+        .iter()
+        .filter_map(|ip| ip.closure.as_ref());
+    if format < Format::ROUTE_OUTAGES && closures.any(|closure| closure.keeps_connections) {
+        return Err(DecodeError::invalid(
+            "closure",
+            "in this format, a closure keeps no connections",
+        ));
+    }
+
     Ok(())
 }
 

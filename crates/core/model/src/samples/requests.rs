@@ -188,6 +188,7 @@ pub(crate) fn state_with_outages() -> State {
         ended: Some(WallTime(900)),
         why,
         is_manual: true,
+        keeps_connections: false,
         repeats: 2,
     };
     state.floating_ips[&spec().floating_ips[0].name].closure = Some(closure);
@@ -266,6 +267,7 @@ pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 9] {
                 ip: ip.clone(),
                 why: why.clone(),
                 is_manual: true,
+                keeps_connections: false,
             },
         ),
         (
@@ -331,7 +333,7 @@ pub(crate) fn state_with_route_outages() -> State {
 }
 
 /// The commands for outages of routes, and for confirmations.
-pub(crate) fn commands_of_format_18() -> [(&'static str, Command); 3] {
+pub(crate) fn commands_of_format_18() -> [(&'static str, Command); 4] {
     let outages = route_outages();
     let trial = Revision(40);
     let try_spec = Command::TrySpec {
@@ -339,9 +341,16 @@ pub(crate) fn commands_of_format_18() -> [(&'static str, Command); 3] {
         duration: Duration::from_mins(2),
         needs_confirmation: true,
     };
+    let close = Command::CloseEntrance {
+        ip: spec().floating_ips[1].name.clone(),
+        why: "maintenance".to_owned(),
+        is_manual: true,
+        keeps_connections: true,
+    };
     [
         ("record-route-outages", Command::RecordOutages { outages }),
         ("try-spec-until-confirmed", try_spec),
         ("confirm-trial", Command::ConfirmTrial { trial }),
+        ("close-entrance-to-new-clients", close),
     ]
 }

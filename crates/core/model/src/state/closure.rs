@@ -12,6 +12,8 @@ pub struct Closure {
     pub why: String,
     /// Whether an operator ordered it. It then lasts as long as the first entrance serves.
     pub is_manual: bool,
+    /// Whether only new connections are refused, and the open ones continue.
+    pub keeps_connections: bool,
     /// Number of automatic closures that came shortly before it, one after the other.
     pub repeats: u32,
 }

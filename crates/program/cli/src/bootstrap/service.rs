@@ -203,11 +203,13 @@ fn on_each_host(site: &SiteValues<SocketAddr>, port: u16) -> Vec<SocketAddr> {
 }
 
 const WEB: &str = r#"
-# Each client address stays with one upstream. An upstream is healthy if it responds to /health, also with 404.
+# A cookie keeps each client with one upstream, also through a move or a change of its address.
+# An upstream is healthy if it responds to /health, also with 404.
 [[route]]
 name = "all"
 path = "/*"
 balance = "ip_hash"
+sticky = "cookie"
 
 [media]
 enabled = false
@@ -278,6 +280,7 @@ balance = "first"
 name = "client"
 path = "/*"
 upstreams = [%client%]
+sticky = "cookie"
 
 # A room server responds only below /socket.io/. It leaves every other request open.
 [health]

@@ -108,7 +108,7 @@ pub struct SwitchoverArguments {
     /// Redis, and close their fixed entrances
     #[arg(long, requires = "to", conflicts_with_all = ["ip", "plan", "no_wait"])]
     pub empty: bool,
-    /// With --empty: time to wait for meetings to end before moving them
+    /// With --empty: time to wait for meetings and for the clients of a closing entrance
     #[arg(
         long,
         value_name = "DURATION",

@@ -520,6 +520,13 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
         Ok(())
     }
 
+    async fn knows_quorum(&self, to: NodeId, timeout: Duration) -> bool {
+        let answer = self.call(to, CallPriority::Urgent, timeout, async |mut client| {
+            client.ping(pb::PingRequest::default()).await
+        });
+        answer.await.is_ok_and(|answer| answer.knows_quorum)
+    }
+
     async fn ping_large(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {
         self.echo(to, LARGE_PING_BYTES, timeout).await.map(drop)
     }

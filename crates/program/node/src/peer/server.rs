@@ -493,6 +493,7 @@ impl NodeService for NodePeerService {
         let public_addresses = handler.peers.public_addresses().of(handler.me);
         let public_addresses = public_addresses.iter().map(ToString::to_string).collect();
         Ok(Response::new(pb::PingResponse {
+            knows_quorum: handler.knows_quorum(),
             wall_ms: TokioRuntime::wall_now().0,
             padding,
             public_addresses,

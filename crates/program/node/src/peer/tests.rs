@@ -164,6 +164,7 @@ impl PeerServerFixture {
                 drills: DrillCoordinator::new(me, controller_task.clone(), raft.clone()),
                 request_handler: PeerRequestHandler {
                     me,
+                    quorum: twinsite_cluster_tasks::QuorumWatch::default(),
                     peers,
                     controller_task,
                     raft: raft.clone(),

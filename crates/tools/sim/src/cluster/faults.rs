@@ -4,6 +4,7 @@ mod disaster;
 pub(crate) mod entrances;
 pub(crate) mod founding;
 pub(crate) mod kinds;
+pub(crate) mod layouts;
 pub(crate) mod maintenance;
 pub(crate) mod obstacles;
 mod partial_failures;

@@ -1,6 +1,6 @@
 //! Executes one run.
 
-use super::faults::{entrances, founding, maintenance};
+use super::faults::{entrances, founding, layouts, maintenance};
 use super::report::{Run, SeedReport};
 use super::run_seed::SimulationRun;
 use super::seeded_bug::SeededBug;
@@ -42,6 +42,30 @@ impl Run {
         runtime.block_on(unconstrained(async { work() }))
     }
 
+    /// Executes the seed's short runs, and then its ordinary run.
+    fn execute_parts(&self) -> SeedReport {
+        let short = self.inside(|| {
+            founding::execute(self)
+                .or_else(|| maintenance::execute(self))
+                .or_else(|| entrances::execute(self))
+        });
+
+        let mut counts = Vec::new();
+        for report in short.into_iter().chain(layouts::execute(self)) {
+            // A seeded bug that has a short run can appear only there.
+            if report.violation.is_some() || self.mistake.is_some() {
+                return report;
+            }
+            counts.extend(report.counts);
+        }
+
+        let mut report = self.inside(|| SimulationRun::begin(self).run());
+        for (what, times) in counts {
+            *report.counts.entry(what).or_default() += times;
+        }
+        report
+    }
+
     pub fn execute(&self) -> SeedReport {
         DisabledRule::set_for_thread(if let Some(SeededBug::Rule(fault)) = self.mistake {
             Some(fault)
@@ -49,23 +73,7 @@ impl Run {
             None
         });
 
-        let incarnation = || match self.inside(|| {
-            founding::execute(self)
-                .or_else(|| maintenance::execute(self))
-                .or_else(|| entrances::execute(self))
-        }) {
-            // A seeded bug that has a short run can appear only there.
-            Some(short) if short.violation.is_some() || self.mistake.is_some() => short,
-            short => {
-                let mut report = self.inside(|| SimulationRun::begin(self).run());
-                for (what, times) in short.into_iter().flat_map(|short| short.counts) {
-                    *report.counts.entry(what).or_default() += times;
-                }
-                report
-            }
-        };
-
-        catch_unwind(AssertUnwindSafe(incarnation)).unwrap_or_else(|panic| {
+        catch_unwind(AssertUnwindSafe(|| self.execute_parts())).unwrap_or_else(|panic| {
             let message = panic.downcast_ref::<&str>().map(ToString::to_string);
             let message = message.or_else(|| panic.downcast_ref::<String>().cloned());
             let detail = message.unwrap_or_else(|| "without a message".to_owned());

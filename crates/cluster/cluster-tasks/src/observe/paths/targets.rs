@@ -116,7 +116,7 @@ impl Targets {
 
 /// Whether probes of a host's own address can stand for those of a floating IP. A private address
 /// behind a NAT may belong to an unrelated host at the observer's site.
-fn is_comparable(own: IpAddr, floating: IpAddr) -> bool {
+pub(super) fn is_comparable(own: IpAddr, floating: IpAddr) -> bool {
     let is_private = |address: IpAddr| match address {
         // The second range is 100.64.0.0/10, for carriers' NATs.
         IpAddr::V4(v4) => v4.is_private() || v4.to_bits() >> 22 == 0x191 || v4.is_link_local(),

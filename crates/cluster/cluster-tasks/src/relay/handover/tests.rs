@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::sync::Weak;
 use tokio::time::{Instant, sleep};
 use twinsite_consensus::TokioRuntime;
-use twinsite_model::StepResult;
+use twinsite_model::{OperationKind, StepResult};
 
 const LAG: Duration = Duration::from_millis(80);
 
@@ -181,4 +181,39 @@ async fn an_open_link_follows_a_longer_timeout() {
     let began = Instant::now();
     link.await.unwrap();
     assert_eq!(began.elapsed(), Duration::from_secs(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_node_keeps_its_connections_unless_the_fault_may_last() {
+    let relay = Relay::new(
+        NodeId(1),
+        Arc::new(FakeKernel::default()),
+        Arc::new(NewSockets::default()),
+    );
+    let state = moved_state(StepResult::TimedOut);
+    let routed = &state.spec.as_ref().unwrap().floating_ips[0];
+    let keeps = |reason, incarnation| {
+        let failover = Operation {
+            kind: OperationKind::Failover,
+            reason,
+            ..Operation::clone(&state.history[0])
+        };
+        relay.needs_handover(&failover, routed, Incarnation(incarnation))
+    };
+
+    for reason in [
+        Reason::OwnerSilent,
+        Reason::OwnerReleased,
+        Reason::OwnerRestarted,
+    ] {
+        assert!(keeps(reason, 2), "{reason:?}");
+        assert!(!keeps(reason, 1), "the failed process itself: {reason:?}");
+    }
+    for reason in [
+        Reason::Unreachable,
+        Reason::SiteUnhealthy,
+        Reason::OperatorClose,
+    ] {
+        assert!(!keeps(reason, 2), "{reason:?}");
+    }
 }

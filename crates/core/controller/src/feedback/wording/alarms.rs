@@ -167,7 +167,7 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             if *is_manual {
                 "`twinsite switchover --return` opens it."
             } else {
-                "Check the network between the sites. It opens again automatically."
+                "Repair that fault. The entrance then opens automatically."
             },
         ),
         Alarm::RouteDown { route } => (

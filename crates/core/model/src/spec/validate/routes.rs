@@ -413,6 +413,16 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             findings,
         );
 
+        if splits_clients(spec, route) {
+            findings.add(
+                key("route", index, &route.name, "sticky"),
+                "missing, so a client reaches another upstream after a move, a reload or a change \
+                 of its IP version",
+                "write `sticky = \"cookie\"`, or `balance = \"round_robin\"` if the upstreams keep \
+                 no state",
+            );
+        }
+
         // A route with `sticky = "websocket"` follows a client to its room's upstream by a cookie.
         // The room's route sets that cookie only with the same setting.
         let follows = |other: &&RouteSpec| {
@@ -448,6 +458,27 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "put the narrower route first",
         );
     }
+}
+
+/// Whether only its address binds a client to an upstream, at a web service or with two entrances.
+/// The hash chooses within the active site, and a client has another address at each entrance.
+fn splits_clients(spec: &ClusterSpec, route: &RouteSpec) -> bool {
+    let forwards = route.files.is_none() && route.redirect.is_none() && route.respond.is_none();
+    let is_by_address = route.balance == Balance::IpHash
+        && route.hash_key.is_none()
+        && route.sticky.is_none()
+        && !route.has_rooms();
+    let has_two_entrances = spec.floating_ips.iter().any(|ip| ip.joins.is_some());
+    let needs_affinity = !spec.media.enabled || has_two_entrances;
+    if !(forwards && is_by_address && needs_affinity) {
+        return false;
+    }
+
+    let mut upstreams = spec.upstreams.iter().filter(|upstream| {
+        let is_listed = route.upstreams.is_empty() || route.upstreams.contains(&upstream.name);
+        is_listed && !upstream.is_tcp()
+    });
+    upstreams.next().is_some_and(|first| first.dynamic) || upstreams.next().is_some()
 }
 
 /// Warns of keys that have no effect: a port in `match.ports` without a listener, and criteria for

@@ -40,7 +40,11 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
         let is_late = arguments
             .timeout
             .is_some_and(|timeout| began.elapsed() >= *timeout);
-        let is_final = is_late || matches!(load, HostLoad::Carries(0) | HostLoad::Owns(_));
+        let is_final = is_late
+            || matches!(
+                load,
+                HostLoad::Carries(0) | HostLoad::Owns(_) | HostLoad::Entrance(_)
+            );
         if json && is_final {
             let carried = if let HostLoad::Carries(count) = load {
                 Some(count)
@@ -71,6 +75,8 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum HostLoad {
     Owns(String),
+    /// The host has a fixed entrance, which no operator has closed.
+    Entrance(String),
     Moving(String),
     Carries(u32),
     Unknown,
@@ -83,8 +89,15 @@ impl HostLoad {
         if let Some(ip) = ips().find(|ip| ip.operation.is_some()) {
             return Self::Moving(ip.name.clone());
         }
-        if let Some(ip) = ips().find(|ip| ip.owner.as_ref().is_some_and(|owner| owner.node == node))
-        {
+
+        let owned = || ips().filter(|ip| ip.owner.as_ref().is_some_and(|it| it.node == node));
+        // An automatic closure may end at any time.
+        let stays_closed =
+            |ip: &v1::FloatingIpState| ip.closure.as_ref().is_some_and(|it| it.manual);
+        if let Some(ip) = owned().find(|ip| ip.fixed && !stays_closed(ip)) {
+            return Self::Entrance(ip.name.clone());
+        }
+        if let Some(ip) = owned().find(|ip| !stays_closed(ip)) {
             return Self::Owns(ip.name.clone());
         }
 
@@ -103,10 +116,57 @@ impl std::fmt::Display for HostLoad {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Owns(ip) => write!(f, "owns {ip}; run `twinsite switchover` first"),
+            Self::Entrance(ip) => write!(
+                f,
+                "serves the fixed entrance {ip}; run `twinsite switchover --to OTHER-SITE --empty` \
+                 first"
+            ),
             Self::Moving(ip) => write!(f, "waits for the move of {ip}"),
             Self::Carries(0) => write!(f, "carries no connection"),
             Self::Carries(count) => write!(f, "{}", twinsite_api::view::carrying(*count)),
             Self::Unknown => write!(f, "does not report to a leader"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the load of a host with one address and two connections.
+    fn load(fixed: bool, closure: Option<v1::Closure>) -> HostLoad {
+        let mut response = v1::GetStateResponse::default();
+        let ip = v1::FloatingIpState {
+            name: "second".to_owned(),
+            owner: Some(v1::Owner {
+                node: 3,
+                ..v1::Owner::default()
+            }),
+            fixed,
+            closure,
+            ..v1::FloatingIpState::default()
+        };
+        let member = v1::Member {
+            id: 3,
+            carried_connections: Some(2),
+            ..v1::Member::default()
+        };
+        response.state.get_or_insert_default().floating_ips.push(ip);
+        response.health.get_or_insert_default().members.push(member);
+        HostLoad::of(&response, 3)
+    }
+
+    #[test]
+    fn a_fixed_entrance_holds_its_host_until_an_operator_closes_it() {
+        let closure = |manual| v1::Closure {
+            manual,
+            ..v1::Closure::default()
+        };
+        let entrance = HostLoad::Entrance("second".to_owned());
+
+        assert_eq!(load(false, None), HostLoad::Owns("second".to_owned()));
+        assert_eq!(load(true, None), entrance);
+        assert_eq!(load(true, Some(closure(false))), entrance);
+        assert_eq!(load(true, Some(closure(true))), HostLoad::Carries(2));
     }
 }

@@ -71,6 +71,10 @@ async fn remains_of(client: &Client, node: NodeId, name: &str) -> Result<NodeRem
 /// Returns the question before a removal that clients would notice.
 fn removal_question(name: &str, remains: &NodeRemains) -> Option<String> {
     let effect = match remains.carried.filter(|count| *count > 0) {
+        _ if !remains.fixed.is_empty() => format!(
+            "serves the fixed entrance {}, which cannot move. Its connections will be reset",
+            remains.fixed.join(", ")
+        ),
         _ if !remains.owned.is_empty() => format!(
             "owns {}, which will move to another node. Its connections will be reset; `twinsite \
              switchover` and `twinsite members wait {name}` avoid that",

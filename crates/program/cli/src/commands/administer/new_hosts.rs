@@ -11,7 +11,9 @@ use crate::error::{CliError, Exit};
 use crate::output;
 use std::net::{IpAddr, SocketAddr};
 use twinsite_api::{Client, v1};
-use twinsite_model::spec::{self, HumanDuration, NodeKind, NodeSpec, RedisServerSpec};
+use twinsite_model::spec::{
+    self, FloatingIpSpec, HumanDuration, NodeKind, NodeSpec, RedisServerSpec,
+};
 use twinsite_model::{ClusterSpec, NodeId, NodeName, Revision, SiteName};
 use twinsite_node_config::config::read_cluster_text;
 
@@ -41,13 +43,20 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
         return Err(CliError::Usage(problem));
     };
 
+    // A wrong address must fail before the node is removed.
+    if let Some(address) = arguments.second_address {
+        with_entrance_at(&known, &arguments.node, address)?;
+    }
+
     let former_ip = folder
         .former_node(&arguments.node)
         .map_or(model.peer.ip(), |node| node.peer.ip());
+    let provider_server = arguments.server.clone().or(model.provider_server.clone());
     let new = match former {
-        // The command is repeated, unless it corrects the address.
+        // The command is repeated, unless it corrects the address or the server.
         Some(former)
             if arguments.address.is_none_or(|ip| ip == former.peer.ip())
+                && provider_server == former.provider_server
                 && has_never_started(&client, former.id).await? =>
         {
             former
@@ -57,12 +66,17 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
                 remove_former(&client, &former, arguments.yes).await?;
             }
             let new = successor(model, client.next_node_id().await?, arguments.address);
+            let new = NodeSpec {
+                provider_server,
+                ..new
+            };
             put_node(&client, &new).await?;
             output::line(&format!("{} has the new id {}", new.name, new.id))?;
             new
         }
     };
     move_redis_server(&client, &new, former_ip).await?;
+    move_entrance(&client, &new.name, arguments.second_address).await?;
     prepare_host(&folder, &client, &new, former_ip).await?;
     deliver_files(&folder, &new, arguments.listen, arguments.patience).await
 }
@@ -93,6 +107,67 @@ async fn move_redis_server(client: &Client, node: &NodeSpec, from: IpAddr) -> Re
         .replace_spec(json, Revision(state.spec_revision), false, None)
         .await?;
     output::line(&text)
+}
+
+/// Gives the fixed entrance of a replaced host its new address, or names the address that it keeps.
+async fn move_entrance(
+    client: &Client,
+    node: &NodeName,
+    address: Option<IpAddr>,
+) -> Result<(), CliError> {
+    let state = client.state().await?.state.unwrap_or_default();
+    let known = stored_spec(&state.spec_json)?;
+    let Some(address) = address else {
+        for ip in known
+            .floating_ips
+            .iter()
+            .filter(|ip| ip.node.as_ref() == Some(node))
+        {
+            output::line(&format!(
+                "The new host needs {} for the entrance {}. If it has another address, run this \
+                 command again with --second-address before you start the host.",
+                ip.address, ip.name
+            ))?;
+        }
+        return Ok(());
+    };
+
+    let wanted = with_entrance_at(&known, node, address)?;
+    let json = String::from_utf8_lossy(&spec::to_json(&wanted)).into_owned();
+    client
+        .replace_spec(json, Revision(state.spec_revision), false, None)
+        .await?;
+
+    let record = if address.is_ipv6() { "AAAA" } else { "A" };
+    output::line(&format!(
+        "its entrance is at {address}; change the {record} record to that address"
+    ))
+}
+
+/// Returns the specification in which a node's fixed entrance of this IP version has this address.
+fn with_entrance_at(
+    known: &ClusterSpec,
+    node: &NodeName,
+    address: IpAddr,
+) -> Result<ClusterSpec, CliError> {
+    let is_meant = |ip: &&mut FloatingIpSpec| {
+        ip.node.as_ref() == Some(node) && ip.address.is_ipv6() == address.is_ipv6()
+    };
+    let mut wanted = known.clone();
+    let Some(entrance) = wanted.floating_ips.iter_mut().find(is_meant) else {
+        return Err(CliError::Usage(format!(
+            "--second-address {address}: {node} has no fixed entrance of that IP version; omit \
+             the option"
+        )));
+    };
+    entrance.address = address;
+
+    match spec::validate::introduced(known, &wanted).first() {
+        Some(error) => Err(CliError::Usage(format!(
+            "--second-address {address}: {error}"
+        ))),
+        None => Ok(wanted),
+    }
 }
 
 /// Updates the folder from the cluster, and writes the files of a host that joins it.

@@ -10,8 +10,10 @@ use twinsite_model::{ClusterSpec, Format, NodeId};
 /// The connections and the secrets of one node.
 pub(super) struct NodeRemains {
     name: String,
-    /// The floating IPs that it owns.
+    /// The floating IPs that it owns, and that can move.
     pub(super) owned: Vec<String>,
+    /// Its fixed entrances.
+    pub(super) fixed: Vec<String>,
     /// The connections that it carries from before a move or a reload; `None` if it does not
     /// report.
     pub(super) carried: Option<u32>,
@@ -35,6 +37,7 @@ impl NodeRemains {
     ) -> Self {
         let ips = response.state.iter().flat_map(|state| &state.floating_ips);
         let owned = ips.filter(|ip| ip.owner.as_ref().is_some_and(|owner| owner.node == node.0));
+        let (fixed, owned): (Vec<_>, Vec<_>) = owned.partition(|ip| ip.fixed);
         let member = response
             .health
             .iter()
@@ -45,7 +48,8 @@ impl NodeRemains {
         let kind = spec.node(node).map(|node| node.kind);
         Self {
             name: name.to_owned(),
-            owned: owned.map(|ip| ip.name.clone()).collect(),
+            owned: owned.iter().map(|ip| ip.name.clone()).collect(),
+            fixed: fixed.iter().map(|ip| ip.name.clone()).collect(),
             carried: if kind.is_some_and(NodeKind::may_own) {
                 member.and_then(|it| it.carried_connections)
             } else {
@@ -63,6 +67,12 @@ impl NodeRemains {
         let name = &self.name;
         let owned = self.owned.iter().map(|ip| {
             format!("{name} owned {ip}: the address fails over, and its clients reconnect")
+        });
+        let fixed = self.fixed.iter().map(|ip| {
+            format!(
+                "the entrance {ip} is down: run `twinsite members replace {name}`, or remove the \
+                 entrance from cluster.toml and from DNS"
+            )
         });
         let carried = match self.carried {
             Some(0) => None,
@@ -84,6 +94,7 @@ impl NodeRemains {
             .iter()
             .map(|Secret { what, remedy }| format!("  {what}: {remedy}"));
         owned
+            .chain(fixed)
             .chain(carried)
             .chain([heading])
             .chain(secrets)
@@ -91,6 +102,7 @@ impl NodeRemains {
     }
 
     pub(super) fn json(&self) -> Value {
+        let owned: Vec<_> = self.owned.iter().chain(&self.fixed).collect();
         let secrets: Vec<_> = self
             .secrets
             .iter()
@@ -98,7 +110,7 @@ impl NodeRemains {
             .collect();
         json!({
             "node": self.name,
-            "owned": self.owned,
+            "owned": owned,
             "carried_connections": self.carried,
             "secrets": secrets,
         })

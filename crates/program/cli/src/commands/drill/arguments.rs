@@ -201,7 +201,8 @@ pub struct LiveRunArguments {
     /// Floating IP to move [default: the only one]
     #[arg(long, value_name = "NAME", requires = "live")]
     pub ip: Option<FloatingIpName>,
-    /// Node that runs and measures the drill [default: the first that responds]
+    /// Node that runs and measures the drill [default: the witness for a routed address, else the
+    /// first that responds]
     #[arg(long, value_name = "NODE", requires = "live")]
     pub on: Option<String>,
 }

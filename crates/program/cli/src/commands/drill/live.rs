@@ -7,7 +7,7 @@ use super::history;
 use super::live_text::{drill_json, history_text, preview_json, preview_text, progress_text};
 use super::run::ReportOutputs;
 use crate::commands::arguments::ClientArguments;
-use crate::commands::connect::connect;
+use crate::commands::connect::{agreed_spec, connect};
 use crate::commands::outcome::done;
 use crate::error::{CliError, Exit};
 use crate::progress::ProgressLine;
@@ -19,7 +19,8 @@ use twinsite_api::client::DrillSubmission;
 use twinsite_api::v1::{self, run_drill_response::Message};
 use twinsite_api::{ApiError, Client};
 use twinsite_drill::report::DrillReport;
-use twinsite_model::{DrillId, FloatingIpName};
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{ClusterSpec, DrillId, FloatingIpName, NodeId};
 
 /// `twinsite drill run --live`.
 pub(super) async fn run(
@@ -31,15 +32,22 @@ pub(super) async fn run(
     let mut reports = ReportOutputs::open(&arguments.outcome)?;
     let json = client.json;
     let client = connect(client)?;
-    let on = match on {
-        Some(node) => Some(api_address(&client, node).await?),
-        None => None,
+
+    let spec = agreed_spec(&client).await?;
+    let ip = ip.as_ref().or_else(|| only_first_entrance(&spec));
+    let routed = ip
+        .and_then(|name| spec.floating_ip(name))
+        .filter(|ip| ip.provider.is_routed());
+    let on = match (on, routed) {
+        (Some(node), _) => Some(api_address(&client, node).await?),
+        (None, Some(routed)) => outside_runner(&client, &spec, routed).await?,
+        (None, None) => None,
     };
 
     let wanted = DrillSubmission {
         scenario: chosen.text.clone(),
         file: file_name(&arguments.scenario),
-        ip: ip.as_ref().map(FloatingIpName::to_string),
+        ip: ip.map(FloatingIpName::to_string),
         dry_run: *plan,
         on,
     };
@@ -109,6 +117,32 @@ pub(super) async fn run(
             }
         }
     }
+}
+
+/// Returns the only floating IP that is not a second entrance.
+fn only_first_entrance(spec: &ClusterSpec) -> Option<&FloatingIpName> {
+    match spec.first_entrances().collect::<Vec<_>>()[..] {
+        [only] => Some(&only.name),
+        _ => None,
+    }
+}
+
+/// Returns the API address of a running node whose requests follow the provider's route.
+///
+/// Every candidate has a routed address on its own host, and so would measure only itself.
+async fn outside_runner(
+    client: &Client,
+    spec: &ClusterSpec,
+    routed: &FloatingIpSpec,
+) -> Result<Option<SocketAddr>, CliError> {
+    let members = client.judged_members().await?;
+    let runner = members
+        .iter()
+        .filter(|member| member.heard == Some(true))
+        .filter_map(|member| spec.node(NodeId(member.id)))
+        .filter(|node| !spec.is_candidate(routed, node.id))
+        .min_by_key(|node| node.kind.serves());
+    Ok(runner.map(|node| node.api))
 }
 
 /// Returns the error for a lost progress stream. The drill continues, or ends at its deadline.

@@ -187,6 +187,12 @@ pub struct ReplaceArguments {
     /// Address of the new host [default: the old host's address]
     #[arg(long, value_name = "IP")]
     pub address: Option<IpAddr>,
+    /// Address of the node's fixed entrance on the new host [default: unchanged]
+    #[arg(long, value_name = "IP")]
+    pub second_address: Option<IpAddr>,
+    /// Routing provider's name for the new host [default: unchanged]
+    #[arg(long, value_name = "NAME")]
+    pub server: Option<ServerName>,
     /// Wait on this local address for the new host to join and fetch its files [default port: 7109]
     #[arg(long, value_name = "IP[:PORT]", value_parser = invitation_address)]
     pub listen: Option<SocketAddr>,

@@ -15,14 +15,17 @@ use tokio::time::{Instant, sleep};
 use twinsite_api::v1::r#move::To;
 use twinsite_api::view::carrying;
 use twinsite_api::{Client, v1};
+use twinsite_controller::report::report_freshness;
 use twinsite_model::spec::{self, AnnounceMode, FloatingIpSpec, HumanDuration, RouteSpec};
-use twinsite_model::{ClusterSpec, MoveKind, NodeId, SiteName};
+use twinsite_model::{ClusterSpec, Format, MoveKind, NodeId, SiteName};
 
 /// Period over which the remaining rooms move.
 const ROOMS_MOVE_OVER: Duration = Duration::from_mins(1);
 /// Time allowed for a change of the primary Redis, and the interval between two attempts.
 const REDIS_TIMEOUT: Duration = Duration::from_secs(30);
 const REDIS_INTERVAL: Duration = Duration::from_millis(500);
+/// The reason that the cluster records for each step of `--empty`.
+const REASON: &str = "its site is emptied for maintenance";
 
 pub(crate) async fn run(arguments: &SwitchoverArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.common.client)?;
@@ -98,6 +101,17 @@ impl Steps<'_> {
         }
 
         let leaving = self.leaving_upstreams(to).await?;
+
+        // This comes first, so that no participant of a moved room returns to a closing entrance.
+        let began = Instant::now();
+        let keeps_clients = !self.arguments.close
+            && Format(state(&self.client).await?.format) >= Format::ROUTE_OUTAGES;
+        if keeps_clients {
+            for ip in &closing {
+                self.drain_entrance(ip).await?;
+            }
+        }
+
         // The participants of a moved room should return through the site that stays. But a call
         // whose media goes to the address would not outlast its move.
         let moves_media = spec
@@ -120,12 +134,11 @@ impl Steps<'_> {
         }
 
         for ip in closing {
+            if keeps_clients {
+                self.wait_for_clients(ip, began).await?;
+            }
             self.client
-                .set_entrance(
-                    ip.name.as_str(),
-                    false,
-                    "its site is emptied for maintenance",
-                )
+                .set_entrance(ip.name.as_str(), false, REASON)
                 .await?;
             self.note(
                 &format!("{} is closed", ip.name),
@@ -156,26 +169,8 @@ impl Steps<'_> {
         let spec = self.spec;
         let upstreams = state(&self.client).await?.upstreams;
 
-        let members = self.client.judged_members().await?;
         for ip in &spec.floating_ips {
-            let is_silent = |member: &&v1::Member| {
-                member.heard != Some(true)
-                    && ip
-                        .node
-                        .as_ref()
-                        .is_some_and(|node| node.as_str() == member.name)
-            };
-            let closure = self
-                .address(ip)
-                .await?
-                .closure
-                .filter(|closure| !closure.manual);
-
-            let silent = members
-                .iter()
-                .find(is_silent)
-                .map(|member| format!("{} is not heard", member.name));
-            if let Some(why) = silent.or(closure.map(|closure| closure.why)) {
+            if let Some(why) = self.obstacle(ip).await? {
                 return Err(CliError::Refused(format!(
                     "{} cannot serve: {why}; nothing was changed. Repair that first",
                     ip.name
@@ -208,6 +203,68 @@ impl Steps<'_> {
             }
         }
 
+        Ok(())
+    }
+
+    /// Returns why an entrance would not serve if it opened now.
+    async fn obstacle(&self, ip: &FloatingIpSpec) -> Result<Option<String>, CliError> {
+        if let Some(node) = &ip.node {
+            let members = self.client.judged_members().await?;
+            let is_heard = members
+                .iter()
+                .any(|member| member.name == node.as_str() && member.heard == Some(true));
+            if !is_heard {
+                return Ok(Some(format!("{node} is not heard")));
+            }
+
+            let health = self.client.state().await?.health.unwrap_or_default();
+            let unable = health
+                .truths
+                .into_iter()
+                .filter(|truth| truth.floating_ip == ip.name.as_str())
+                .flat_map(|truth| truth.unable)
+                .find(|unable| unable.node_name == node.as_str());
+            if let Some(unable) = unable {
+                return Ok(Some(unable.why));
+            }
+        }
+
+        let closure = self.address(ip).await?.closure;
+        Ok(closure
+            .filter(|closure| !closure.manual)
+            .map(|closure| closure.why))
+    }
+
+    async fn drain_entrance(&mut self, ip: &FloatingIpSpec) -> Result<(), CliError> {
+        self.client.drain_entrance(ip.name.as_str(), REASON).await?;
+        let line = format!(
+            "{} refuses new clients; the present ones may stay for {}",
+            ip.name, self.arguments.within
+        );
+        self.note(&line, json!({ "draining": ip.name }))
+    }
+
+    /// Waits until the node of a draining entrance carries no connection, or `--within` is over.
+    async fn wait_for_clients(&self, ip: &FloatingIpSpec, began: Instant) -> Result<(), CliError> {
+        let Some(owner) = self.address(ip).await?.owner else {
+            return Ok(());
+        };
+        let is_free = |member: &v1::Member| {
+            let is_unused = member.carried_connections == Some(0) || member.heard == Some(false);
+            member.id == owner.node && is_unused
+        };
+
+        // An older report may be from before the drain, and would not count these connections.
+        let interval = report_freshness(&self.spec.timing());
+        while let Some(left) = self.arguments.within.0.checked_sub(began.elapsed()) {
+            sleep(interval.min(left)).await;
+
+            // A wait of hours must outlast an election.
+            let members = self.client.judged_members().await;
+            if members.is_ok_and(|members| members.iter().any(is_free)) {
+                break;
+            }
+        }
         Ok(())
     }
 
@@ -366,11 +423,7 @@ impl Steps<'_> {
             }
 
             // The cluster refuses while a change runs, and it begins one itself after a move.
-            let refusal = self
-                .client
-                .switch_redis(node.id, "its site is emptied for maintenance")
-                .await
-                .err();
+            let refusal = self.client.switch_redis(node.id, REASON).await.err();
             if Instant::now() >= deadline {
                 let why = refusal.map_or_else(
                     || "see `twinsite redis show`".to_owned(),

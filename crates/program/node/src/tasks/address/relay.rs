@@ -88,7 +88,7 @@ pub fn relayed_addresses(loaded: &HostConfig) -> impl Iterator<Item = IpAddr> {
 }
 
 /// Returns the addresses that `switchover --close` has moved to another node, and the closed
-/// entrances.
+/// entrances that keep no connections.
 pub(in crate::tasks) fn closed_addresses(state: &State, me: NodeId) -> Vec<FloatingIpName> {
     let closed = state.floating_ips.iter().filter(|(ip, entry)| {
         let owner = entry
@@ -97,7 +97,8 @@ pub(in crate::tasks) fn closed_addresses(state: &State, me: NodeId) -> Vec<Float
             .filter(|owner| owner.node != me && entry.operation.is_none());
         let last_move = owner.and_then(|owner| state.move_to(ip, owner));
         let is_closed_by_move = last_move.is_some_and(|made| made.reason == Reason::OperatorClose);
-        is_closed_by_move || state.closure(ip).is_some()
+        let is_closed_entrance = state.closure(ip).is_some() && !state.is_entrance_draining(ip);
+        is_closed_by_move || is_closed_entrance
     });
     closed.map(|(ip, _)| ip.clone()).collect()
 }

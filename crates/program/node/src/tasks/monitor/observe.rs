@@ -66,7 +66,7 @@ impl HostObservations for ObservationSources {
                 .shared
                 .relay
                 .as_ref()
-                .map(|host| proxy_facts(host, self.has_program)),
+                .map(|host| proxy_facts(host, state, self.has_program)),
             obstacles: Arc::new(self.obstacles.now(state)),
             announced,
             redis: self.shared.redis.view(self.permits.as_ref()),
@@ -110,7 +110,14 @@ impl HostObservations for ObservationSources {
     }
 }
 
-fn proxy_facts(host: &HostRelay, has_program: bool) -> ProxyFacts {
+fn proxy_facts(host: &HostRelay, state: &State, has_program: bool) -> ProxyFacts {
+    let at_draining_entrances: u32 = state
+        .floating_ips
+        .keys()
+        .filter(|ip| state.is_entrance_draining(ip))
+        .map(|ip| host.proxy.in_flight(ip).connections)
+        .sum();
+
     ProxyFacts {
         rooms: host
             .proxy
@@ -121,7 +128,7 @@ fn proxy_facts(host: &HostRelay, has_program: bool) -> ProxyFacts {
         tunnels: host.proxy.load().tunnels,
         streams: host.proxy.floating_requests(),
         stranded_tunnels: u32::try_from(host.stranded_tunnels(|_| true).len()).unwrap_or(u32::MAX),
-        carried: host.carried(),
+        carried: host.carried().saturating_add(at_draining_entrances),
         relays: host.is_enabled(),
         has_program,
         is_full: host.proxy.is_nearly_full(),

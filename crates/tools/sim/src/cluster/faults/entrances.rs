@@ -67,7 +67,7 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
 }
 
 /// The second address is routed if the drawn plan has two routed ones, and otherwise fixed.
-fn add_second_entrance(plan: &mut Plan) {
+pub(super) fn add_second_entrance(plan: &mut Plan) {
     *plan = Plan {
         managed: None,
         lasting: None,
@@ -174,7 +174,8 @@ impl EntranceRun {
 
         self.may_be_closed = true;
         if !is_heard {
-            // Any other leader hears only its own side, and cannot send the order.
+            // Any other leader hears only its own side, and cannot send the order. The comparison
+            // of the layouts judges that case.
             self.wait(self.long_delay + ALLOWANCE, |_| false);
             return;
         }
@@ -371,7 +372,8 @@ impl EntranceRun {
         if state.site_preference(Some(&self.first)) != state.site_preference(Some(&self.second)) {
             Some((Rule::OneActiveSite, "the entrances prefer different sites"))
         } else if refuses_first
-            || (!self.may_be_closed && state.closure(&self.second.name).is_some())
+            || (!self.may_be_closed
+                && (self.is_closed() || state.closure(&self.second.name).is_some()))
         {
             Some((
                 Rule::AnEntranceIsOpen,

@@ -36,6 +36,7 @@ struct Rules {
     /// with its clock, which a hypervisor can do and the guest cannot detect. See the lease's clock
     /// assumptions in `docs/explanation/safety.md`.
     excused: TrueTime,
+    is_off: bool,
     /// Obstacle between clients and this host.
     obstacle: Option<Obstacle>,
     /// The addresses at which no port is open.
@@ -96,7 +97,7 @@ impl Kernel {
         self.rules().unreachable = upstreams;
     }
 
-    pub(super) fn reaches(&self, upstream: &UpstreamName) -> bool {
+    pub(crate) fn reaches(&self, upstream: &UpstreamName) -> bool {
         !self.rules().unreachable.contains(upstream)
     }
 
@@ -125,7 +126,17 @@ impl Kernel {
 
     /// The power is cut.
     pub(super) fn power_off(&self) {
-        self.rules().held.clear();
+        let mut rules = self.rules();
+        rules.held.clear();
+        rules.is_off = true;
+    }
+
+    pub(super) fn power_on(&self) {
+        self.rules().is_off = false;
+    }
+
+    pub(super) fn is_off(&self) -> bool {
+        self.rules().is_off
     }
 
     /// Exempts this machine from the checks after a clock pause, which made its leases last too

@@ -65,6 +65,8 @@ struct Links {
     renewals: BTreeMap<NodeId, u32>,
     /// Set if calls cross TCP connections that lose packets.
     streams: Option<Streams>,
+    /// Whether cuts spare the probes of public addresses.
+    has_separate_public_network: bool,
 }
 
 impl Links {
@@ -166,6 +168,7 @@ impl Net {
             checks: BTreeMap::new(),
             renewals: BTreeMap::new(),
             streams: None,
+            has_separate_public_network: false,
         };
         Self(Arc::new(Mutex::new(links)))
     }
@@ -261,6 +264,21 @@ impl Net {
     pub(crate) fn is_open(&self, from: NodeId, to: NodeId) -> bool {
         let links = self.links();
         !links.cut.contains(&(from, to)) && !links.cut.contains(&(to, from))
+    }
+
+    /// Makes this a private network, whose cuts spare the probes of public addresses.
+    pub(crate) fn separate_public_network(&self) {
+        self.links().has_separate_public_network = true;
+    }
+
+    pub(crate) fn is_public_path_open(&self, from: NodeId, to: NodeId) -> bool {
+        let is_separate = self.links().has_separate_public_network;
+        is_separate || self.is_open(from, to)
+    }
+
+    /// Whether a node's process listens.
+    pub(crate) fn is_attached(&self, node: NodeId) -> bool {
+        self.links().nodes.contains_key(&node)
     }
 
     /// Returns the current network conditions.
@@ -554,6 +572,13 @@ impl PeerRpc for NetHandle {
             }
         })
         .await
+    }
+
+    async fn knows_quorum(&self, to: NodeId, timeout: Duration) -> bool {
+        let answer = self.ask(to, Lane::Urgent, timeout, |handler| {
+            std::future::ready(Some(handler.knows_quorum()))
+        });
+        answer.await.unwrap_or(false)
     }
 
     async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), TransportError> {

@@ -108,6 +108,7 @@ impl Node {
         process_start: impl FnOnce(ProcessId, Incarnation, Guardian) -> ProcessStart,
     ) {
         let process = Executor::add_process(self.machine);
+        self.kernel.power_on();
         self.process = Some(process);
         self.runs_format = self.format;
         let guardian = self.guardian(mistake == Some(SeededBug::GuardianSpeaksTooSoon));

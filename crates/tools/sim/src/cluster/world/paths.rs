@@ -8,12 +8,12 @@ use crate::cluster::faults::obstacles::{Distance, Obstacle};
 use crate::runtime::{Executor, SimRuntime};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use twinsite_cluster_tasks::{
-    HostNetwork, HostSurvey, PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSender, ProbeSize, ProbeTarget,
-    Responder,
+    HostNetwork, HostSurvey, PATH_PROBE_TIMEOUT, PortState, ProbeOutcome, ProbeSender, ProbeSize,
+    ProbeTarget, Responder,
 };
 use twinsite_consensus::AsyncRuntime;
 use twinsite_floating_ip::ClientPath;
@@ -50,6 +50,8 @@ impl HostProbes {
 pub(crate) struct SimNetwork {
     pub(crate) me: NodeId,
     pub(crate) cluster: ClusterName,
+    /// The nodes by their peer addresses.
+    pub(crate) peers: BTreeMap<SocketAddr, NodeId>,
     pub(crate) sight: ProbeModel,
     pub(crate) net: Net,
     pub(crate) kernel: Kernel,
@@ -115,9 +117,9 @@ impl ProbeSender for SimNetwork {
             let mut random = Executor::random();
             let [there, back] = [(); 2].map(|()| WAY_MAX.mul_f64(random.f64()));
             SimRuntime::sleep(there).await;
-            let answer = self
-                .sight
-                .answers(address, self.me, |host| self.net.is_open(self.me, host));
+            let answer = self.sight.answers(address, self.me, |host| {
+                self.net.is_public_path_open(self.me, host)
+            });
 
             // A router may report the failure, or else the probe times out.
             let is_dropped = answer.is_none() && random.bool();
@@ -145,6 +147,23 @@ impl ProbeSender for SimNetwork {
             .boxed()
     }
 
+    fn port_state(&self, address: SocketAddr) -> BoxFuture<'_, PortState> {
+        let peer = self.peers.get(&address).copied();
+        let reached = match peer {
+            Some(node) => self.net.is_open(self.me, node).then_some(node),
+            None => self.reached_host(address),
+        };
+
+        let state = match reached.filter(|host| self.sight.is_on(*host)) {
+            Some(node) if peer.is_some() && self.net.is_attached(node) => PortState::Open,
+            Some(_) => PortState::Refused,
+            None => PortState::Silent,
+        };
+        SimRuntime::sleep(PATH_PROBE_TIMEOUT)
+            .map(move |()| state)
+            .boxed()
+    }
+
     fn probe_path(&self, target: ProbeTarget, size: ProbeSize) -> BoxFuture<'_, ProbeOutcome> {
         let outcome = self.outcome(target, size);
         let takes = if outcome == ProbeOutcome::Complete {
@@ -157,15 +176,24 @@ impl ProbeSender for SimNetwork {
 }
 
 impl SimNetwork {
-    fn outcome(&self, target: ProbeTarget, size: ProbeSize) -> ProbeOutcome {
-        let is_open = |host| self.net.is_open(self.me, host);
-        let own_address = |at: SocketAddr| {
-            let IpAddr::V4(address) = at.ip() else {
-                return None;
-            };
-            let host = NodeId(u64::from(address.to_bits() - PUBLIC_HOSTS.to_bits()));
-            (is_open(host) && self.sight.connects(self.me, host, at.port())).then_some(host)
+    /// Returns the host that has this public address, if the path to it works.
+    fn reached_host(&self, at: SocketAddr) -> Option<NodeId> {
+        let IpAddr::V4(address) = at.ip() else {
+            return None;
         };
+        let host = NodeId(
+            address
+                .to_bits()
+                .checked_sub(PUBLIC_HOSTS.to_bits())?
+                .into(),
+        );
+        let is_open = self.net.is_public_path_open(self.me, host);
+        (is_open && self.sight.connects(self.me, host, at.port())).then_some(host)
+    }
+
+    fn outcome(&self, target: ProbeTarget, size: ProbeSize) -> ProbeOutcome {
+        let is_open = |host| self.net.is_public_path_open(self.me, host);
+        let own_address = |at| self.reached_host(at);
 
         let (host, has_large_packets) = match target {
             ProbeTarget::Floating(at, _) => (

@@ -167,6 +167,14 @@ impl ProbeModel {
         reached.find_map(|(node, (_, kernel))| Some((*node, kernel.answers(ip)?.0)))
     }
 
+    /// Whether a node's machine has power.
+    pub(crate) fn is_on(&self, node: NodeId) -> bool {
+        self.machines()
+            .now
+            .get(&node)
+            .is_some_and(|(_, kernel)| !kernel.is_off())
+    }
+
     /// Whether a node probes through a router.
     pub(crate) fn is_far(&self, node: NodeId) -> bool {
         self.machines().is_far(node)

@@ -55,6 +55,12 @@ pub(crate) async fn begin(
     let network = SimNetwork {
         me,
         cluster: start.spec.cluster.clone(),
+        peers: start
+            .spec
+            .nodes
+            .iter()
+            .map(|node| (node.peer, node.id))
+            .collect(),
         sight: start.sight.clone(),
         net: start.end.net.clone(),
         kernel: start.kernel.clone(),

@@ -254,3 +254,29 @@ fn each_setting_of_format_15_is_checked_and_requires_that_format() {
     spec.upstreams[1].address = "unix:/run/a.sock".to_owned();
     assert_eq!(read(&spec).unwrap(), crate::Format::GATEWAY);
 }
+
+#[test]
+fn a_route_that_binds_clients_only_by_address_gets_a_warning() {
+    const WEB: &str = "[media]\nenabled = false";
+    const ENTRANCE: &str = "[[floating_ip]]\nname = 'second'\njoins = 'public'\n\
+        address = '2001:db8::2'\nprovider = 'fixed'\nnode = 'sbg-1'";
+    let example = include_str!("../../../../../../../deploy/example/cluster.toml");
+    let warns = |keys: &str, layout: &str| {
+        let text = format!("{example}\n[[route]]\nname = 'app'\npath = '/app/*'\n{keys}\n{layout}");
+        let found = warnings(&crate::spec::stored_from_toml(&text).unwrap());
+        found.iter().any(|it| it.key.ends_with("(app).sticky"))
+    };
+
+    assert!(!warns("", ""));
+    for layout in [WEB, ENTRANCE] {
+        assert!(warns("", layout));
+        for keys in [
+            "sticky = 'cookie'",
+            "balance = 'round_robin'",
+            "upstreams = ['gra-meet-1']",
+            "redirect.to = '/'",
+        ] {
+            assert!(!warns(keys, layout), "{keys}");
+        }
+    }
+}
