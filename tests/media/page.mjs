@@ -1,10 +1,14 @@
-// A participant. Like edumeet 3, it closes all media with its WebSocket, and joins again after Socket.IO's default delay.
+// A participant. Like edumeet 3, it begins by polling, closes all media with its connection, and joins again after Socket.IO's default delay.
 
 import { Device } from "mediasoup-client";
-import { io } from "socket.io-client";
+import io from "socket.io-client";
 
 const [track] = (await navigator.mediaDevices.getUserMedia({ audio: { echoCancellation: false, noiseSuppression: false } })).getAudioTracks();
-const socket = io({ transports: ["websocket"], query: { roomId: "call", name: `${Math.random()}` } });
+const socket = io({ query: { roomId: "call", peerId: `${Math.random()}` } });
+/** @param {string} method @param {unknown} data @returns {Promise<any>} */
+const request = (method, data) => new Promise((resolve) => socket.emit(method, data, resolve));
+/** @param {number} milliseconds */
+const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 const device = new Device();
 /** @type {Record<string, import("mediasoup-client").types.Transport>} */
 let transports = {};
@@ -13,9 +17,9 @@ let joins = 0, joinedAt = 0, silence = 0, silences = 0, path = "", heardAt = Dat
 socket.on("connect", async () => {
   joins += 1;
   joinedAt = Date.now();
-  if (!device.loaded) await device.load({ routerRtpCapabilities: await socket.emitWithAck("capabilities", null) });
+  if (!device.loaded) await device.load({ routerRtpCapabilities: await request("capabilities", null) });
   for (const side of ["send", "receive"]) {
-    const options = await socket.emitWithAck("transport", side);
+    const options = await request("transport", side);
     transports[side] = side === "send" ? device.createSendTransport(options) : device.createRecvTransport(options);
     transports[side].on("connect", ({ dtlsParameters }, done) => socket.emit("secure", { side, dtlsParameters }, done));
   }
@@ -23,8 +27,8 @@ socket.on("connect", async () => {
   // With DTX, a quiet microphone would look like a gap.
   await transports.send.produce({ track, stopTracks: false, codecOptions: { opusDtx: false } });
 });
-socket.on("speaker", async (producerId) => {
-  await transports.receive.consume(await socket.emitWithAck("consume", { producerId, rtpCapabilities: device.rtpCapabilities }));
+socket.on("speaker", async (/** @type {string} */ producerId) => {
+  await transports.receive.consume(await request("consume", { producerId, rtpCapabilities: device.rtpCapabilities }));
 });
 socket.on("disconnect", () => {
   for (const transport of Object.values(transports)) transport.close();
@@ -53,12 +57,12 @@ setInterval(async () => {
  * @param {string} order `join` first waits for a new connection, and `close` also causes one.
  */
 async function report(order) {
-  if (order === "close") socket.io.engine.close();
+  if (order === "close") /** @type {any} */ (socket.io).engine.close();
   const began = Date.now();
   const hears = () => (joins > 0 || order === "stay") && heardAt - Math.max(steadySince, began) > 3000;
-  while (!hears() && Date.now() - began < 70000) await new Promise((resolve) => setTimeout(resolve, 100));
+  while (!hears() && Date.now() - began < 70000) await sleep(100);
   // Media outlasts a stalled WebSocket by most of a minute.
-  const signals = await socket.timeout(5000).emitWithAck("capabilities", null).then(() => true, () => false);
+  const signals = await Promise.race([request("capabilities", null), sleep(5000)]).then(Boolean);
   const result = { hears: hears() && signals, joins, joinedAt, silence, silences, path };
   joins = silence = silences = 0;
   return result;

@@ -1,11 +1,11 @@
 // A meeting instance with one room and a real mediasoup worker. The argument is its rendered `config.js`.
-// Like edumeet 3, it closes a participant's transports with the WebSocket.
+// Like edumeet 3, it uses Socket.IO 2, keeps one connection for each `peerId`, and closes the transports with that connection.
 
 import http from "node:http";
 import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
 import { buildSync } from "esbuild";
-import { Server } from "socket.io";
+import socketIo from "socket.io";
 
 /** @param {string} file */
 const beside = (file) => fileURLToPath(new URL(file, import.meta.url));
@@ -23,8 +23,13 @@ const server = http.createServer((request, response) => {
 
 /** The producer of each participant. @type {Map<unknown, string>} */
 const speakers = new Map();
-new Server(server).on("connection", (socket) => {
-  const name = socket.handshake.query.name;
+/** The newest connection of each participant. @type {Map<unknown, import("socket.io").Socket>} */
+const peers = new Map();
+socketIo(server, { cookie: false }).on("connection", (socket) => {
+  const name = socket.handshake.query.peerId;
+  peers.get(name)?.disconnect(true);
+  peers.set(name, socket);
+
   /** @type {Record<string, import("mediasoup").types.WebRtcTransport>} */
   const transports = {};
   /** @param {string} method @param {(data: any) => Promise<unknown>} handle */
@@ -43,7 +48,7 @@ new Server(server).on("connection", (socket) => {
     speakers.set(name, id);
     socket.on("disconnect", () => speakers.get(name) === id && speakers.delete(name));
     socket.to("room").emit("speaker", id);
-    await socket.join("room");
+    await new Promise((joined) => socket.join("room", joined));
     return { id };
   });
   on("consume", async (options) => {

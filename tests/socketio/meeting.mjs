@@ -13,6 +13,7 @@ import { readFile, stat } from "node:fs/promises";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { resolve } from "node:path";
+import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 
 const NAME_BYTES_MAX = 256;
@@ -47,7 +48,18 @@ if (!place || !options.name || !options["announced-file"]) {
 }
 
 const require = createRequire(import.meta.url);
-const config = options.config && require(resolve(options.config));
+const socketIo = require(options["socket-io"] === "2" ? "socket.io-2" : "socket.io");
+
+/** config.js adapts the package `socket.io` of the working folder, which must be the chosen version. */
+const loadConfig = (path) => {
+  require.cache[require.resolve("socket.io")] ??= require.cache[require.resolve("socket.io-2")];
+  const folder = process.cwd();
+  process.chdir(fileURLToPath(new URL(".", import.meta.url)));
+  const loaded = require(path);
+  process.chdir(folder);
+  return loaded;
+};
+const config = options.config && loadConfig(resolve(options.config));
 
 /** Rooms by name. A room that starts again has a new id. */
 const rooms = new Map();
@@ -124,7 +136,7 @@ const fits = (name) => typeof name === "string" && name !== "" && Buffer.byteLen
 const hasPlace = (room) =>
   rooms.has(room) ? rooms.get(room).members.size < PEERS_PER_ROOM_MAX : rooms.size < ROOMS_MAX;
 
-const io = require(options["socket-io"] === "2" ? "socket.io-2" : "socket.io")(http, {
+const io = socketIo(http, {
   maxHttpBufferSize: MESSAGE_BYTES_MAX,
   allowEIO3: true,
 });
@@ -152,6 +164,8 @@ io.on("connection", async (socket) => {
   const meeting = rooms.get(room) ?? { id: randomUUID(), members: new Set() };
   rooms.set(room, meeting);
   meeting.members.add(socket.id);
+  // As in edumeet 3, a participant has one connection. The client of the earlier one does not reconnect.
+  peers.get(peer)?.disconnect(true);
   peers.set(peer, socket);
   const forget = () => {
     meeting.members.delete(socket.id);
@@ -177,7 +191,7 @@ http.on("error", (error) => {
   console.error(`meeting.mjs: cannot listen on ${options.listen}: ${error.message}`);
   process.exit(1);
 });
-http.listen({ host: place[1] ?? place[2], port: Number(place[3]) });
+http.listen({ host: place[1] ?? place[2], port: Number(place[3]) }, () => process.send?.(http.address().port));
 
 if (options["exit-with-stdin"]) {
   process.stdin.on("end", () => process.exit(0)).resume();

@@ -417,7 +417,7 @@ fn meetings_survive_redis_outages_upgrades_and_short_freezes() {
 
 #[test]
 fn meetings_of_a_lost_instance_continue_together_elsewhere() {
-    with_setups(SETUPS[0].name, async |service| {
+    with_setups(SETUPS[1].name, async |service| {
         for _ in 0..count("TWINSITE_ROUNDS", 1) {
             let turn = PROCESSORS.lock().await;
             service.lose_instance(false, Duration::from_secs(5)).await;

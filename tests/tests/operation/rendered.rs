@@ -275,6 +275,24 @@ fn a_second_entrance_shortens_the_heartbeat_of_both_versions_of_socket_io() {
 }
 
 #[test]
+fn only_a_live_handshake_replaces_a_participants_connection() {
+    let Some(scripts) = twinsite_tests::installed_scripts("socketio") else {
+        return;
+    };
+
+    for has_second_entrance in [false, true] {
+        let config = server_config(has_second_entrance, "");
+        for version in ["2", "4"] {
+            let mut node = Command::new("node");
+            node.arg(scripts.join("handshakes.mjs"))
+                .arg(config.path().join("config.js"))
+                .arg(version);
+            feed(&mut node, "");
+        }
+    }
+}
+
+#[test]
 fn a_configuration_that_finds_no_socket_io_loads_with_a_warning() {
     let Some(node) = require("node") else { return };
     let config = server_config(true, "");

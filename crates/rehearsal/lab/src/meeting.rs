@@ -8,7 +8,8 @@
 //! * `GET /socket.io/?roomId=R&peerId=P` (or `/ws`): a WebSocket in a room. The first message from
 //!   the server is `{"type":"welcome","instance":…,"room":R,"announcedIp":…,"peers":[…]}`. Each
 //!   text message of a participant then goes to the whole room, including the sender, as
-//!   `{"type":"message","instance":…,"from":P,"data":…}`.
+//!   `{"type":"message","instance":…,"from":P,"data":…}`. A new WebSocket of P in that room closes
+//!   the earlier one.
 //! * `GET /auth/login?peerId=P`: logs in, if the instance has a Redis. The welcome then has
 //!   `"user":P`, or `null` for a client without a session. If the session cannot be read, the only
 //!   message is `{"type":"rejected"}`, and the client must not retry.

@@ -11,10 +11,6 @@ use twinsite_tests::{is_strict, retry};
 
 fn add_entrance(spec: &mut ClusterSpec) {
     use_provider(spec);
-    // A browser would use an idle connection of its page. In a real meeting, the last one ends
-    // after 75 s.
-    spec.proxy.keep_alive_timeout.0 = Duration::from_secs(1);
-    spec.proxy.head_timeout.0 = Duration::from_secs(1);
 
     let chain = "/etc/twinsite/meet.pem".into();
     let key = "/etc/twinsite/meet.key".into();

@@ -106,7 +106,7 @@ impl Participant {
                 }
                 message = presence.inbox.recv() => match message {
                     Some(message) => send(&mut socket, Message::Text(message)).await?,
-                    // The room dropped this participant because its queue was full.
+                    // The room dropped this connection: it was replaced, or its queue was full.
                     None => return Ok(()),
                 },
                 _ = heartbeat.tick() => {

@@ -60,6 +60,8 @@ impl Rooms {
     }
 
     /// Adds a participant to a room. The first participant creates the room.
+    ///
+    /// As in edumeet 3, the new connection ends the participant's earlier one.
     pub(super) fn enter(&self, room: &str, peer: &str) -> Result<RoomMembership, CapacityError> {
         let mut inner = self.lock();
         if inner.rooms.len() >= ROOMS_MAX && !inner.rooms.contains_key(room) {
@@ -69,6 +71,7 @@ impl Rooms {
         let connection = ConnectionId(inner.next_connection);
         inner.next_connection += 1;
         let peers = inner.rooms.entry(room.to_owned()).or_default();
+        peers.retain(|_, other| other.id != peer);
         if peers.len() >= PEERS_PER_ROOM_MAX {
             return Err(CapacityError::Peers);
         }
@@ -152,6 +155,20 @@ mod tests {
         rooms.leave("board", anna.connection);
         rooms.leave("board", bert.connection);
         assert_eq!(rooms.counts(), (0, 0));
+    }
+
+    #[test]
+    fn a_new_connection_replaces_that_of_the_same_participant() {
+        let rooms = Rooms::default();
+        let earlier = rooms.enter("board", "anna").unwrap();
+        let _bert = rooms.enter("board", "bert").unwrap();
+
+        let later = rooms.enter("board", "anna").unwrap();
+        assert!(earlier.inbox.is_closed());
+        assert_eq!(later.others, ["bert"]);
+
+        rooms.leave("board", earlier.connection);
+        assert_eq!(rooms.counts(), (1, 2));
     }
 
     #[test]

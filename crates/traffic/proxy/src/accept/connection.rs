@@ -232,7 +232,7 @@ enum ShutdownPolicy {
     /// As soon as its group drains. HTTP/2's GOAWAY cannot race with a request (RFC 9113 section
     /// 6.8).
     WhenDraining,
-    /// Also when it has had no request for the [short keep-alive](short_keep_alive).
+    /// When its group drains, or at the end of the [short keep-alive](short_keep_alive).
     AlsoWhenUnused,
     /// Only when its group closes. During a drain, each response asks the client to reconnect. An
     /// idle connection stays open, because closing it could race with a request in transit.

@@ -1,5 +1,6 @@
 // config.js of the meeting server (edumeet 3, multiparty-meeting), for the instance `%NAME%`.
 // Made by `twinsite render config-js %NAME%`. What else you configure belongs in `config.own.js` beside this file.
+// In edumeet 3.5, both belong in `server/config`, and take effect after `yarn build` and a restart.
 'use strict';
 
 const dgram = require('dgram');
@@ -164,32 +165,43 @@ try {
   // Node.js before 16.17 has no such channel.
 }
 
-// --- the short heartbeat -----------------------------------------------------------------------------------------------
+// --- Socket.IO ---------------------------------------------------------------------------------------------------------
 
 // With this heartbeat, a participant leaves a silent entrance after 10 s, and not after 45 s. Participants leave up to one
 // interval apart, and hear nothing of each other in that time. `shortHeartbeat` in config.own.js switches it on or off.
-// The server has no setting for it, so the option is added where Socket.IO 2 or 4 starts, which must be after this file.
 const isHeartbeatChosen = typeof own.shortHeartbeat === 'boolean';
 if (!isHeartbeatChosen && own.shortHeartbeat !== undefined) {
   console.warn('config.js: shortHeartbeat in config.own.js is ignored; write true or false, without quotes');
 }
-if (isHeartbeatChosen ? own.shortHeartbeat : HAS_SECOND_ENTRANCE) {
-  try {
-    // This file may be a link to a folder outside the server.
-    const paths = [ require.main && require.main.path, __dirname, process.cwd() ].filter(Boolean);
-    const socketIo = require(require.resolve('socket.io', { paths }));
-    const server = (socketIo.Server || socketIo).prototype;
-    const attach = server.attach;
-    const heartbeat = { pingInterval: 1000, pingTimeout: 9000 };
-    server.attach = server.listen = function (target, options) {
-      // In version 4, the options of the constructor win.
-      if (this.opts) Object.assign(this.opts, heartbeat);
-      return attach.call(this, target, { ...options, ...heartbeat });
-    };
-  } catch (error) {
-    console.warn(`config.js: Socket.IO does not load from ${__dirname}, so its heartbeat stays long; ` +
-      "put this file into the server's folder, or write shortHeartbeat: false in config.own.js");
-  }
+const isHeartbeatShort = isHeartbeatChosen ? own.shortHeartbeat : HAS_SECOND_ENTRANCE;
+const heartbeat = isHeartbeatShort ? { pingInterval: 1000, pingTimeout: 9000 } : {};
+
+// A client abandons a handshake after 20 s, but the request still arrives when the address has moved. Socket.IO 2 reports it
+// as a connection, and the server then ends the participant's live one. Only a live client polls again, which emits `drain`.
+// Later versions wait for the client without this help, and an abandoned WebSocket is closed.
+function waitForNextPoll({ conn: { transport } }, admit) {
+  if (transport.name === 'polling') transport.once('drain', () => admit());
+  else admit();
+}
+
+// The server has no setting for either, so both are added where Socket.IO 2 or 4 starts, which must be after this file.
+try {
+  // This file may be a link to a folder outside the server.
+  const paths = [ require.main && require.main.path, __dirname, process.cwd() ].filter(Boolean);
+  const socketIo = require(require.resolve('socket.io', { paths }));
+  const isVersion2 = !socketIo.Server;
+  const server = (socketIo.Server || socketIo).prototype;
+  const attach = server.attach;
+  server.attach = server.listen = function (target, options) {
+    // Behind a slower middleware, or behind itself, this one would miss the poll.
+    if (isVersion2 && !this.sockets.fns.includes(waitForNextPoll)) this.sockets.fns.unshift(waitForNextPoll);
+    // In version 4, the options of the constructor win.
+    if (this.opts) Object.assign(this.opts, heartbeat);
+    return attach.call(this, target, { ...options, ...heartbeat });
+  };
+} catch (error) {
+  console.warn(`config.js: Socket.IO does not load from ${__dirname}, so its heartbeat stays long, ` +
+    "and a failover may end a participant's meeting; put this file into the server's folder");
 }
 
 // --- what the server reads ---------------------------------------------------------------------------------------------

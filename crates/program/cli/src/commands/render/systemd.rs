@@ -118,6 +118,7 @@ fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
         "# The meeting server `{name}`. Set its folder, program and user below. In \
          /etc/twinsite/{name}.env, set\n\
          # COOKIE_SECRET=... (the same for all instances) and, if needed, REDIS_PASSWORD=...\n\
+         # Run `yarn build` in its folder after each change of config/config.js.\n\
          [Unit]\n\
          Description=meeting server {name}\n\
          After=network-online.target twinsite-node.service\n\
@@ -132,7 +133,7 @@ fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
          # it only at startup finds it in ANNOUNCED_IP; then node.toml needs `restart = \
          \"systemctl restart {service}\"`.\n\
          ExecStart=/bin/sh -c 'ANNOUNCED_IP=\"$(cat \"$$0\" 2>/dev/null)\" exec /usr/bin/node \
-         server.js' {file}\n\
+         dist/server.js' {file}\n\
          Restart=always\n\
          RestartSec=2s\n\
          LimitNOFILE=65536\n\

@@ -144,7 +144,7 @@ fn only_a_restartable_instance_gets_a_polkit_rule() {
     assert!(
         files[0]
             .text
-            .contains("server.js' /run/twinsite/announced/gra-meet-1\n"),
+            .contains("node dist/server.js' /run/twinsite/announced/gra-meet-1\n"),
         "{}",
         files[0].text
     );
