@@ -65,14 +65,14 @@ pub(super) fn look_for_life<M: NodeRuntime, P: PeerRpc>(
     context: &Arc<NodeContext<M, P>>,
     sender: &Arc<dyn ProbeSender>,
     state: &State,
+    uptime: Duration,
     public_addresses: impl Fn(&NodeSpec) -> Option<Vec<IpAddr>>,
 ) {
     let Some(spec) = &state.spec else { return };
     for second in closable_entrances(spec, context.me) {
-        let has_quorum = context
-            .quorum
-            .age::<M>()
-            .is_some_and(|age| age < spec.timing().detection_time() / 2);
+        // A node that has just started waits too, because the others may remember a lost quorum.
+        let quorum_age = context.quorum.age::<M>().unwrap_or(uptime);
+        let has_quorum = quorum_age < spec.timing().detection_time() / 2;
         let Some((first, owner)) = first_entrance(state, second) else {
             continue;
         };

@@ -98,6 +98,7 @@ pub struct PathMonitor<M: NodeRuntime, P: PeerRpc, N> {
     own: BTreeMap<FloatingIpName, OwnPath>,
     observers: BTreeMap<FloatingIpName, Observer>,
     surveyed_at: Option<BootTime>,
+    started_at: BootTime,
 }
 
 /// This node's probes for one measured address. The owner has an entry too, but probes at most the
@@ -119,6 +120,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             own: BTreeMap::new(),
             observers: BTreeMap::new(),
             surveyed_at: None,
+            started_at: M::boot_now(),
         }
     }
 
@@ -244,7 +246,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let survey = self.network.survey(spec, !measured.is_empty());
         self.is_busy = survey.is_busy;
 
-        isolation::look_for_life(&self.context, &self.sender, state, |node| {
+        let uptime = M::boot_now().since(self.started_at);
+        isolation::look_for_life(&self.context, &self.sender, state, uptime, |node| {
             self.last_public_addresses(spec, node, &survey)
         });
 
@@ -309,16 +312,17 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         self.network.remote_address(node.peer)?;
 
         let mut addresses = self.network.public_addresses(node.id);
-        if addresses.is_empty() {
-            addresses.extend(spec.site(&node.site)?.announced_ip);
-        }
-
         let is_public = |own: &IpAddr| {
             spec.floating_ips
                 .iter()
                 .any(|ip| is_comparable(*own, ip.address))
         };
-        addresses.retain(|address| is_public(address) && !survey.addresses.contains(address));
+        addresses.retain(is_public);
+        if addresses.is_empty() {
+            addresses.extend(spec.site(&node.site)?.announced_ip);
+        }
+
+        addresses.retain(|address| !survey.addresses.contains(address));
         Some(addresses)
     }
 

@@ -135,6 +135,23 @@ fn a_fault_closes_it_only_if_the_first_entrance_lacks_that_fault() {
 }
 
 #[test]
+fn lost_large_packets_close_it_only_on_the_way_to_the_active_site() {
+    fn lose_packets(report: &mut NodeReport, to: &str) {
+        if report.node == SBG_1 {
+            let fault = format!("on the way to {to}, small packets pass");
+            report.faults.insert(FaultKind::PeerLink, fault);
+        }
+    }
+
+    let mut cluster = cluster();
+    cluster.adjust_report = |report| lose_packets(report, "wit-1");
+    assert_stays_open(&mut cluster);
+
+    cluster.adjust_report = |report| lose_packets(report, "gra-1");
+    cluster.run_until("the closure", is_closed);
+}
+
+#[test]
 fn an_election_a_restart_of_the_witness_and_a_brief_cut_leave_it_open() {
     let mut cluster = cluster();
     cluster.elect();

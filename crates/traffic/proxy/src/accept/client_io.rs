@@ -37,6 +37,8 @@ pub(crate) struct ClientTimeouts {
     is_framed: AtomicBool,
     /// Whether the last request has got the head of a response that is no upgrade.
     has_response: AtomicBool,
+    /// Whether an HTTP/2 request has shown that the client is no browser.
+    pub(super) is_program: AtomicBool,
     /// Whether the proxy has sent anything.
     has_written: AtomicBool,
     /// Time at which writes began to block, in milliseconds since `created_at`; [`NOT_STALLED`] if
@@ -74,6 +76,7 @@ impl ClientTimeouts {
     fn new(head: Duration, idle: Duration, stall_min: Duration) -> Self {
         Self {
             created_at: Instant::now(),
+            is_program: AtomicBool::new(false),
             head,
             idle,
             since: AtomicU64::new(KIND_HEAD),

@@ -4,10 +4,15 @@
 //! entrance, it waits for a minute or more. Both entrances therefore send GOAWAY on an unused
 //! HTTP/2 connection. That is no timeout: requests in transit and buffered responses still finish.
 //!
+//! Other programs are exempt. Many HTTP libraries fail a request after a GOAWAY on an idle
+//! connection.
+//!
 //! HTTP/1.1 has no GOAWAY, so an early close could lose a request. With TLS, browsers use it only
 //! for WebSockets.
 
 use super::client_io::ClientTimeouts;
+use http::{HeaderMap, header};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use twinsite_model::spec::ProxySpec;
 use twinsite_model::{ClusterSpec, FloatingIpName};
@@ -29,6 +34,13 @@ pub(crate) fn floating_ips(spec: &ClusterSpec) -> Vec<FloatingIpName> {
         .collect()
 }
 
+/// Exempts the connection if a request with these headers comes from no browser.
+pub(super) fn note_client(timeouts: &ClientTimeouts, headers: &HeaderMap) {
+    let agent = headers.get(header::USER_AGENT);
+    let is_browser = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+    timeouts.is_program.store(!is_browser, Ordering::Relaxed);
+}
+
 /// Waits until the connection has had no request for [`IDLE_MAX`]. The time before the first poll
 /// does not count, so a slow TLS handshake leaves time for the first request.
 pub(super) async fn unused(timeouts: &ClientTimeouts) {
@@ -36,5 +48,9 @@ pub(super) async fn unused(timeouts: &ClientTimeouts) {
     while !remaining.is_zero() {
         tokio::time::sleep(remaining).await;
         remaining = IDLE_MAX.saturating_sub(timeouts.time_without_request());
+    }
+
+    if timeouts.is_program.load(Ordering::Relaxed) {
+        std::future::pending::<()>().await;
     }
 }

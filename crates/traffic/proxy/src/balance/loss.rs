@@ -9,7 +9,7 @@
 
 use crate::exchange::streams::watch_closely;
 use crate::route::table::UpstreamLoad;
-use crate::runtime::timers::coarse_now;
+use crate::runtime::timers::{IdleTimeout, coarse_now};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -26,6 +26,8 @@ const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// Resolution of the last-byte time, in milliseconds. It keeps the cores from writing a shared
 /// cache line for every message.
 const RESOLUTION_MS: u64 = 100;
+/// Time for which a request that cannot be repeated waits for a vanished host to return.
+const RETURN_WAIT: Duration = Duration::from_secs(10);
 
 /// This node's probe results for an upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,10 +57,17 @@ pub(crate) struct LossDetector {
 pub(crate) struct StreamWatcher {
     load: Arc<UpstreamLoad>,
     change: Pin<Box<dyn Future<Output = watch::Receiver<bool>>>>,
+    /// Runs while the upstream has vanished.
+    patience: IdleTimeout,
 }
 
 impl StreamWatcher {
-    pub(crate) fn new(load: &Arc<UpstreamLoad>) -> Self {
+    pub(crate) fn new(load: &Arc<UpstreamLoad>, is_repeatable: bool) -> Self {
+        let patience = if is_repeatable {
+            Duration::ZERO
+        } else {
+            RETURN_WAIT
+        };
         let mut changes = load.given_up.subscribe();
         if load.loss.doubt.lock().is_some() {
             changes.mark_changed();
@@ -66,10 +75,12 @@ impl StreamWatcher {
         Self {
             load: Arc::clone(load),
             change: Box::pin(next_change(changes)),
+            patience: IdleTimeout::new(patience),
         }
     }
 
-    /// Ready once the upstream has vanished. `stream` is `None` for a shared HTTP/2 connection.
+    /// Ready once the upstream has vanished for long enough. `stream` is `None` for a shared HTTP/2
+    /// connection.
     pub(crate) fn poll_vanished(
         &mut self,
         cx: &mut Context<'_>,
@@ -83,8 +94,9 @@ impl StreamWatcher {
         }
 
         if self.load.has_vanished() {
-            Poll::Ready(())
+            self.patience.poll_expired(cx)
         } else {
+            self.patience.reset();
             Poll::Pending
         }
     }

@@ -78,6 +78,8 @@ pub(crate) struct HeadLimits<'a> {
     pub(crate) timeout: Duration,
     /// The request also fails when this upstream has vanished.
     pub(crate) upstream: &'a Arc<UpstreamLoad>,
+    /// Whether another upstream can get the request then.
+    pub(crate) is_repeatable: bool,
 }
 
 /// Reasons for which a request gets no response.
@@ -146,6 +148,7 @@ impl Http1Connection {
             overdue_after,
             timeout,
             upstream,
+            is_repeatable,
         }: HeadLimits<'a>,
         head_bytes_max: u32,
         on_interim: F,
@@ -221,7 +224,8 @@ impl Http1Connection {
                             .poll_until(cx, deadline.min(begun + WATCH_AFTER))
                     );
                 }
-                let watcher = watcher.get_or_insert_with(|| StreamWatcher::new(upstream));
+                let watcher = watcher
+                    .get_or_insert_with(|| Box::new(StreamWatcher::new(upstream, is_repeatable)));
                 if watcher.poll_vanished(cx, Some(&self.stream)).is_ready() {
                     // The host may return, and must not get the request then.
                     super::streams::reset_on_close(&self.stream);
@@ -417,6 +421,7 @@ mod tests {
             overdue_after: limit / 2,
             timeout: limit,
             upstream: &Arc::default(),
+            is_repeatable: true,
         };
         connection
             .send_request(&request, None, limits, 1024, |_, _| (), || ())

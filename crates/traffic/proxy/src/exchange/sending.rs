@@ -74,6 +74,7 @@ impl Exchange {
             overdue_after: route.overdue_after,
             timeout: route.response_timeout,
             upstream: &upstream.load,
+            is_repeatable: self.is_repeatable(),
         };
 
         // An overdue request continues. It is counted now, because its response may never come.
@@ -156,7 +157,7 @@ impl Exchange {
 
         let vanished = async {
             tokio::time::sleep(WATCH_AFTER).await;
-            let mut watcher = StreamWatcher::new(&upstream.load);
+            let mut watcher = StreamWatcher::new(&upstream.load, self.is_repeatable());
             poll_fn(|cx| watcher.poll_vanished(cx, None)).await;
         };
 

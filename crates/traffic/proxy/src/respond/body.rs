@@ -153,7 +153,8 @@ impl ResponseGuards {
             return Poll::Pending;
         };
 
-        let watcher = watcher.get_or_insert_with(|| Box::new(StreamWatcher::new(&upstream.load)));
+        let watcher =
+            watcher.get_or_insert_with(|| Box::new(StreamWatcher::new(&upstream.load, false)));
         watcher.poll_vanished(cx, stream)
     }
 

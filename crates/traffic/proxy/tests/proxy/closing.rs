@@ -140,24 +140,27 @@ async fn requests_to_a_vanished_host_end_and_only_safe_ones_are_repeated() {
     let repeated = response_under(vanish, "GET", ["", ""]).await;
     assert!(repeated.starts_with("HTTP/1.1 200 "), "{repeated}");
 
-    let failed = response_under(vanish, "POST", ["", ""]).await;
-    assert!(failed.starts_with("HTTP/1.1 502 "), "{failed}");
-
     let begun = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf";
-    let cut = response_under(vanish, "GET", [begun, ""]).await;
+    let (failed, cut) = tokio::join!(
+        response_under(vanish, "POST", ["", ""]),
+        response_under(vanish, "GET", [begun, ""])
+    );
+    assert!(failed.starts_with("HTTP/1.1 502 "), "{failed}");
     assert!(cut.ends_with("half"), "{cut}");
 }
 
 #[tokio::test]
-async fn requests_outlast_a_graceful_shutdown_and_the_silence_of_the_last_upstream() {
+async fn requests_outlast_a_graceful_shutdown_and_a_silence_that_no_repetition_can_avoid() {
     let refuses: fn(&mut TestProxy) = |bench| bench.judge("slow", Verdict::Unhealthy);
     let all_vanish: fn(&mut TestProxy) = |bench| {
         bench.judge_vanished("two");
         bench.judge_vanished("slow");
     };
 
-    for judge in [refuses, all_vanish] {
-        let response = response_under(judge, "POST", ["", "HTTP/1.1 204 No Content\r\n\r\n"]).await;
+    let vanishes: fn(&mut TestProxy) = |bench| bench.judge_vanished("slow");
+
+    for (judge, method) in [(refuses, "GET"), (all_vanish, "GET"), (vanishes, "POST")] {
+        let response = response_under(judge, method, ["", "HTTP/1.1 204 No Content\r\n\r\n"]).await;
         assert!(response.starts_with("HTTP/1.1 204 "), "{response}");
     }
 }

@@ -7,7 +7,7 @@
 use super::{Evidence, Impact, findings};
 use crate::evidence::routes::{self, RouteFault};
 use crate::evidence::view::View;
-use crate::report::{NodeReport, RedisAccess, StoreView};
+use crate::report::{FaultKind, NodeReport, RedisAccess, StoreView};
 use std::cmp::Reverse;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{DisabledRule, NodeId, SiteName};
@@ -70,6 +70,9 @@ fn deficits(
     let mut found = DisabledRule::EntranceGradeIgnored.hook(by_grade(view, entrance), Vec::new());
     found.extend(missed_upstreams(view, active_site, node, other.node));
     found.extend(down_routes(view, entrance));
+    if view.site_of(node) != Some(active_site) {
+        found.extend(faulty_link(view, entrance.report, other.node));
+    }
 
     if reaches_redis(view, entrance.report) == Some(false)
         && reaches_redis(view, other) == Some(true)
@@ -124,6 +127,20 @@ fn down_routes(view: &View<'_>, entrance: Entrance<'_>) -> Vec<Deficit> {
             )
         })
         .collect()
+}
+
+/// Returns a deficit if a node loses large packets on its way to `owner`. The small probes of the
+/// upstreams pass such a link, but pages do not. The node's fault lists the affected nodes by name.
+fn faulty_link(view: &View<'_>, report: &NodeReport, owner: NodeId) -> Option<Deficit> {
+    let fault = report.faults.get(&FaultKind::PeerLink)?;
+    let owner = view.name(owner);
+    let names_owner = fault.split([' ', ',']).any(|word| word == owner);
+    names_owner.then(|| {
+        Deficit::new(
+            Impact::BlackHole,
+            format!("{}: {fault}", view.name(report.node)),
+        )
+    })
 }
 
 /// Returns a deficit if `node` misses upstreams of the active site that `other` reaches. Their

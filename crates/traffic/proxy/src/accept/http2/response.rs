@@ -48,6 +48,7 @@ pub(super) fn respond(
         // `with_stall_timeout` provides this state. The future returns an `Option` only to allow
         // `?`, and the caller ignores it.
         let state = current_stream()?;
+        crate::accept::short_keep_alive::note_client(&context.timeouts, request.headers());
         let is_head = request.method() == Method::HEAD;
         let _head_charge = buffers.charge_request_head(&request);
         let is_large_upload = !request.body().is_end_stream()

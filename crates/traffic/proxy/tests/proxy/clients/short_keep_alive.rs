@@ -4,7 +4,7 @@ use super::http2::{client, connected, request};
 use super::tls::{Certificate, HOST};
 use crate::fixture::{SOON, TestProxy, public, read_until, scripted};
 use bytes::Bytes;
-use http::Method;
+use http::{Method, Request, header};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -13,6 +13,13 @@ use twinsite_model::ClusterSpec;
 
 /// Longer than the short keep-alive.
 const PAUSE: Duration = Duration::from_millis(2_500);
+
+fn from_browser<B>(mut request: Request<B>) -> Request<B> {
+    request
+        .headers_mut()
+        .insert(header::USER_AGENT, "Mozilla/5.0".parse().unwrap());
+    request
+}
 
 /// Starts a proxy with two entrances. Its upstream responds after `delay`.
 async fn two_entrances(delay: Duration) -> TestProxy {
@@ -54,7 +61,7 @@ async fn a_slow_reader_gets_its_whole_response_before_the_close() {
     let (mut sender, connection) = handshake.await.unwrap();
     let connection = tokio::spawn(connection);
 
-    let get = request(Method::GET, "/web/", "").map(drop);
+    let get = from_browser(request(Method::GET, "/web/", "")).map(drop);
     let (response, _) = sender.send_request(get, true).unwrap();
     let mut body = response.await.unwrap().into_body();
     sleep(PAUSE).await;
@@ -75,7 +82,7 @@ async fn a_long_request_keeps_its_connection_open() {
     let mut sender = client(&mut proxy, &Certificate::new("meet", HOST)).await;
 
     for _ in 0..2 {
-        let response = sender.send_request(request(Method::GET, "/web/", ""));
+        let response = sender.send_request(from_browser(request(Method::GET, "/web/", "")));
         assert_eq!(response.await.unwrap().status(), 200);
     }
 }
@@ -108,5 +115,17 @@ async fn an_idle_connection_of_http1_stays_open() {
         let get = b"GET /web/ HTTP/1.1\r\nHost: meet\r\n\r\n";
         stream.write_all(get).await.unwrap();
         assert!(read_until(&mut stream, b"whole").await.ends_with(b"whole"));
+    }
+}
+
+#[tokio::test]
+async fn an_idle_connection_of_another_program_stays_open() {
+    let mut proxy = two_entrances(Duration::ZERO).await;
+    let mut sender = client(&mut proxy, &Certificate::new("meet", HOST)).await;
+
+    for pause in [Duration::ZERO, PAUSE] {
+        sleep(pause).await;
+        let response = sender.send_request(request(Method::GET, "/web/", ""));
+        assert_eq!(response.await.unwrap().status(), 200);
     }
 }
