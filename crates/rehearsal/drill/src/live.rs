@@ -13,6 +13,7 @@ mod cluster;
 mod limits;
 mod preview;
 mod probes;
+mod provider;
 mod report;
 mod roles;
 mod run;
@@ -25,6 +26,7 @@ pub use cluster::{
 pub use limits::lasts_at_most;
 pub use preview::{Guard, Preview, PreviewError, PreviewStep, prepare};
 pub use probes::HttpProbes;
+pub use provider::fit_to_provider;
 pub use report::summary;
 pub use run::{DrillContext, LiveDrillProgress, LiveDrillResult, Phase, run};
 

@@ -220,7 +220,7 @@ impl DrillRunner {
                 builtin(name).map_err(|_| unknown_scenario(name))?.text,
             ),
         };
-        let scenario = Scenario::parse(file, text).map_err(invalid)?;
+        let mut scenario = Scenario::parse(file, text).map_err(invalid)?;
         // Some parts may run only in a lab, such as breaking Redis or rebuilding the cluster.
         let forbidden_parts = admissible(file, text, &scenario);
         if !forbidden_parts.is_empty() {
@@ -254,6 +254,7 @@ impl DrillRunner {
             .map_err(from_engine_error)?;
         let ip = floating_ip(&spec, named.as_ref())?.clone();
         let api = DrillApi::of(client.clone(), &spec, ip.name.clone());
+        live::fit_to_provider(&mut scenario, text, ip.provider);
 
         // This waits until a new leader has had the nodes' first reports. A guard of the preview
         // would otherwise take a node for lost.
@@ -560,7 +561,8 @@ fn floating_ip<'a>(
     spec: &'a ClusterSpec,
     named: Option<&FloatingIpName>,
 ) -> Result<&'a FloatingIpSpec, ApiError> {
-    match (named, spec.floating_ips.as_slice()) {
+    let first_entrances: Vec<_> = spec.first_entrances().collect();
+    match (named, first_entrances.as_slice()) {
         (Some(name), _) => spec
             .floating_ip(name)
             .ok_or_else(|| unknown_ip(&format!("there is no floating IP `{name}`"))),
