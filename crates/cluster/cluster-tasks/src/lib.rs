@@ -60,7 +60,6 @@ pub use observe::sender::{PortState, ProbeSender, ProbeTarget, Responder};
 pub use peer::margins::{Margins, MeasuredMargins};
 pub use peer::peer_requests::PeerRequestHandler;
 pub use peer::peers::{PeerRpc, ReleaseAck, ReportAck};
-pub use peer::ping::ping_interval;
 pub use peer::quorum::QuorumWatch;
 pub use peer::report::{ObservationChange, ProbeSource};
 pub use reconcile::{NodeHooks, StaleConnections, StateReconciler};

@@ -38,6 +38,11 @@ pub fn report_interval(timing: &Timing) -> Duration {
     (timing.lease / 5).clamp(Duration::from_millis(20), Duration::from_secs(1))
 }
 
+/// Returns the interval between pings, which is also their timeout.
+pub fn ping_interval(timing: &Timing) -> Duration {
+    (timing.lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1))
+}
+
 /// Returns the time for which a report stays fresh. It is shorter than a lease, so that nodes which
 /// failed together with an owner are no longer candidates when its silence is detected.
 pub fn report_freshness(timing: &Timing) -> Duration {

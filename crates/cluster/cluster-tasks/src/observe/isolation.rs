@@ -103,7 +103,7 @@ pub(super) fn look_for_life<M: NodeRuntime, P: PeerRpc>(
 }
 
 /// Returns the first entrance beside `second`, and its last known owner.
-fn first_entrance<'a>(
+pub(super) fn first_entrance<'a>(
     state: &'a State,
     second: &FloatingIpSpec,
 ) -> Option<(&'a FloatingIpSpec, &'a NodeSpec)> {

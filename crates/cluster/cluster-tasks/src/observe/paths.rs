@@ -11,6 +11,7 @@
 //! beyond the router, to which candidates connect to test their path. `gateway` is a router for the
 //! packets from the floating IP, which replaces the host's default route for them.
 
+mod entrance_links;
 mod own_path;
 pub(crate) mod quality;
 mod series;
@@ -22,6 +23,7 @@ use crate::context::NodeContext;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
 use crate::supervise::record_task_progress;
+use entrance_links::EntranceLinks;
 use own_path::OwnPath;
 use quality::PATH_CHECK_INTERVAL;
 use series::PathProbes;
@@ -97,6 +99,7 @@ pub struct PathMonitor<M: NodeRuntime, P: PeerRpc, N> {
     is_busy: bool,
     own: BTreeMap<FloatingIpName, OwnPath>,
     observers: BTreeMap<FloatingIpName, Observer>,
+    entrance_links: EntranceLinks,
     surveyed_at: Option<BootTime>,
     started_at: BootTime,
 }
@@ -119,6 +122,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             is_busy: false,
             own: BTreeMap::new(),
             observers: BTreeMap::new(),
+            entrance_links: EntranceLinks::default(),
             surveyed_at: None,
             started_at: M::boot_now(),
         }
@@ -179,6 +183,9 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             }
             changed
         });
+
+        let loss = self.entrance_links.fault(|link| self.probes.quality(link));
+        self.context.faults.set(FaultKind::EntranceLink, loss);
 
         self.sample_client_traffic(&state, spec);
     }
@@ -291,11 +298,15 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             );
         }
 
+        let is_remote = |address| self.network.remote_address(address).is_some();
+        self.entrance_links = EntranceLinks::choose(state, spec, self.context.me, is_remote);
+
         self.probes.configure::<M>(
             &self
                 .observers
                 .values()
                 .flat_map(|observer| observer.targets.all())
+                .chain(self.entrance_links.targets())
                 .collect(),
         );
     }

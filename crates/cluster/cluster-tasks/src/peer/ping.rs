@@ -11,19 +11,14 @@ use crate::timing::timing;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
-use twinsite_model::{NodeId, State, Timing};
+use twinsite_controller::report::ping_interval;
+use twinsite_model::{NodeId, State};
 
 /// Number of other edge nodes that an edge node pings in each round. Otherwise the pings grow with
 /// the square of the nodes.
 const EDGES_IN_TURN: usize = 4;
-
-/// Returns the interval between pings, which is also their timeout.
-pub fn ping_interval(timing: &Timing) -> Duration {
-    (timing.lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1))
-}
 
 /// Pings the other nodes periodically, so that each node knows which peers it could reach as
 /// leader, and how distant the voters are. `heard` receives the peers that answered their last

@@ -7,11 +7,14 @@
 //! An address's *receiver* is the node that gets its packets. An *operation* is a move of an
 //! address. `DisabledRule::hook` returns its first argument, unless a test switches that bug on.
 
+mod history;
+
 use crate::evidence::grade::Outside;
 use crate::evidence::grade::entrance::{self, Entrance};
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
 use crate::moves::provider_calls;
+use history::{Condition, History};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
@@ -26,18 +29,8 @@ const BACK_OFF_MAX: Duration = Duration::from_mins(10);
 /// The leader's observation of the second entrances. A new leader begins again.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct EntranceJudge {
-    comparisons: BTreeMap<FloatingIpName, Comparison>,
+    histories: BTreeMap<FloatingIpName, History>,
     pub(crate) next_judgement: BootTime,
-}
-
-/// Whether a second entrance is worse than the first, and since when every judgement has found the
-/// same.
-#[derive(Debug, Clone, Copy)]
-struct Comparison {
-    is_worse: bool,
-    since: BootTime,
-    /// Whether the last deficit would be invisible at a closed entrance.
-    needs_open_entrance: bool,
 }
 
 impl EntranceJudge {
@@ -49,8 +42,8 @@ impl EntranceJudge {
         }
         self.next_judgement = view.now + INTERVAL;
 
-        // An entrance that this judgement cannot observe loses its start time.
-        let before = std::mem::take(&mut self.comparisons);
+        // An entrance that this judgement cannot observe loses its history.
+        let before = std::mem::take(&mut self.histories);
 
         // A new leader first waits for the nodes' reports.
         if view.awaits_first_reports(&view.spec.nodes).is_some() {
@@ -64,13 +57,13 @@ impl EntranceJudge {
     }
 
     /// Compares a second entrance with the first, and returns the command that opens or closes it,
-    /// if one is due. `before` is the last comparison. A repair opens no entrance that an operator
-    /// has closed.
+    /// if one is due. `before` has the earlier comparisons. A repair opens no entrance that an
+    /// operator has closed.
     fn judge_entrance(
         &mut self,
         view: &View<'_>,
         ip: &FloatingIpSpec,
-        before: Option<Comparison>,
+        before: Option<History>,
     ) -> Option<Command> {
         // Only a second entrance names a first one in the specification.
         let first = view.spec.first_entrance(ip)?;
@@ -80,42 +73,52 @@ impl EntranceJudge {
             why,
         };
 
+        // A closure makes clients reconnect, so a brief deficit causes none. Two nodes also need a
+        // round of probes to notice the same failure.
+        let long_delay = view.timing.detection_time().max(view.index.probe_round());
+        let before = before.unwrap_or_else(|| History::new(view.now));
+        let history = self.histories.entry(ip.name.clone()).or_insert(before);
+
         let Some([first_entrance, second_entrance]) = both_entrances(view, first, ip) else {
-            // A missing report shows neither a deficit nor a repair. A closed entrance still
-            // opens if the first has failed.
+            match silence_start(view, ip) {
+                Some(since) => history.record(view.now, Condition::Silent { since }, long_delay),
+                None => *history = History::new(view.now),
+            }
+
+            // No order reaches a silent node. A closed entrance still opens if the first has
+            // failed.
             return reason_to_open(view, first, closure?, None).map(open);
         };
 
         let deficit = entrance::disadvantage(view, first_entrance, second_entrance);
-        let is_worse = deficit.is_some();
-        let unchanged = before.filter(|last| last.is_worse == is_worse);
-        let since = unchanged.map_or(view.now, |last| last.since);
-        let needs_open_entrance = match &deficit {
-            Some(deficit) => deficit.needs_open_entrance,
-            None => before.is_some_and(|last| last.needs_open_entrance),
+        let condition = match &deficit {
+            Some(deficit) => {
+                history.needs_open_entrance = deficit.needs_open_entrance;
+                Condition::Worse
+            }
+            None => Condition::Sound,
         };
-        self.comparisons.insert(
-            ip.name.clone(),
-            Comparison {
-                is_worse,
-                since,
-                needs_open_entrance,
-            },
-        );
-        let lasted = view.now.since(since);
+        history.record(view.now, condition, long_delay);
 
         if let Some(closure) = closure {
+            // The closure has answered the trouble so far, also if an operator ends it early.
+            history.trouble = Duration::ZERO;
+
             // Only clients can test such a repair, so they are exposed to it rarely.
-            let is_unproven = needs_open_entrance && lasted < BACK_OFF_MAX;
-            let sound_for = (!is_worse && !is_unproven).then_some(lasted);
+            let is_proven = |time: &Duration| !history.needs_open_entrance || *time >= BACK_OFF_MAX;
+            let sound_for = history.sound_for().filter(is_proven);
             return reason_to_open(view, first, closure, sound_for).map(open);
         }
 
-        // A closure makes clients reconnect, so a brief deficit causes none. Two nodes also need a
-        // round of probes to notice the same failure.
-        let why = deficit?.why;
-        let long_delay = view.timing.detection_time().max(view.index.probe_round());
-        let is_due = lasted >= long_delay && may_send_clients_to(view, first);
+        let is_due = history.trouble >= long_delay && may_send_clients_to(view, first);
+        let why = if let Some(deficit) = deficit {
+            deficit.why
+        } else if history.has_returned {
+            let node = view.name(second_entrance.report.node);
+            format!("{node} loses contact with the cluster again and again")
+        } else {
+            return None;
+        };
         is_due.then(|| Command::CloseEntrance {
             ip: ip.name.clone(),
             why,
@@ -139,6 +142,13 @@ fn both_entrances<'v>(
         entrance(first, view.owner(&first.name)?.node)?,
         entrance(second, provider_calls::receiver(view, second)?)?,
     ])
+}
+
+/// Returns the time of the last report from the node of an entrance, if that node is silent.
+fn silence_start(view: &View<'_>, ip: &FloatingIpSpec) -> Option<BootTime> {
+    let node = provider_calls::receiver(view, ip)?;
+    let (arrived, _) = view.leader_term.reports.latest(node)?;
+    view.contact(node).is_silent().then_some(arrived)
 }
 
 /// Whether the clients can be sent to the first entrance.

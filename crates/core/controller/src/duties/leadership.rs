@@ -1,12 +1,13 @@
 //! Leader placement. The Raft leader should be outside the owner's site, so that the owner's
 //! failure needs no election. A leader with a faulty disk, a wrong clock or no free file
-//! descriptors steps down.
+//! descriptors steps down. So does a leader in a partial partition.
 //!
 //! An *owner* serves a floating IP under a time-limited *lease*, which it renews at the leader. A
 //! *site* is a datacentre. A *witness* is a voter that serves no traffic. A *proposal* is a command
 //! submitted to the Raft log. A *difference* means that another node would serve an address better
 //! than its owner. The leader times a difference before it moves the address.
 
+use crate::evidence::partial_partition;
 use crate::evidence::view::View;
 use crate::moves::difference;
 use crate::report::{FaultKind, NodeReport};
@@ -121,6 +122,13 @@ impl TransferPlanner {
         self.observe(view, me);
         let timing = view.timing;
         let interval = transfer_interval(view);
+
+        // The owner cannot renew its lease at this leader, so the precautions below protect no one.
+        let has_just_tried = self.tried_at.is_some_and(|at| view.now < at + timing.lease);
+        if !has_just_tried && let Some(transfer) = across_partition(view, me) {
+            self.tried_at = Some(view.now);
+            return TransferDecision::Transfer(transfer);
+        }
 
         // A failed transfer leaves the cluster leaderless for up to two elections, which must fit
         // into a lease. Otherwise the owners could not renew in time, and would stop serving.
@@ -258,6 +266,24 @@ impl TransferPlanner {
             .map(|at| *at + QUARANTINE_AFTER_FAULT);
         Some((*since + transfer_interval(view)).max(after_fault.unwrap_or_default()))
     }
+}
+
+/// Returns a transfer to a voter that reaches an owner from which this leader is cut off.
+fn across_partition(view: &View<'_>, me: NodeId) -> Option<Transfer> {
+    let is_able =
+        |node: &NodeId| *node != me && fault_of(view, *node).is_none() && can_lead(view, me, *node);
+
+    view.serving_nodes().find_map(|owner| {
+        let partition = partial_partition::around(view, owner.id)?;
+        let to = partition.bridges.into_iter().find(is_able)?;
+        let why = format!(
+            "{} reaches {}, and {} does not",
+            view.name(to),
+            owner.name,
+            view.name(me)
+        );
+        Some(Transfer { to, why })
+    })
 }
 
 fn fault_of<'a>(view: &View<'a>, node: NodeId) -> Option<(FaultKind, &'a str)> {

@@ -13,8 +13,8 @@ pub type Contacts = BTreeMap<NodeId, Contact<NodeReport>>;
 pub enum Contact<R> {
     /// The node's recorded incarnation has sent this report, and the report is fresh.
     Heard(R),
-    /// The leader is new, and the node's first report may still arrive. That is no evidence for or
-    /// against the node.
+    /// The leader is new, and the node's first report may still arrive. Or the leader suspects a
+    /// partial partition. That is no evidence for or against the node.
     Awaited {
         /// The time from which the node counts as silent.
         until: BootTime,

@@ -3,6 +3,7 @@
 use super::contact::Contact;
 use super::index::{Index, SiteHealth};
 use super::leader_term::LeaderTerm;
+use super::partial_partition;
 use super::verdicts::Observers;
 use crate::report::{FloatingIpView, NodeReport};
 use std::collections::BTreeSet;
@@ -45,6 +46,12 @@ impl<'a> View<'a> {
             {
                 return Contact::Heard(report);
             }
+        }
+
+        if let Some(partition) = partial_partition::around(self, node) {
+            return Contact::Awaited {
+                until: partition.deadline,
+            };
         }
 
         if self.settled() {

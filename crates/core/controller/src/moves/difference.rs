@@ -29,6 +29,8 @@ use twinsite_model::{DisabledRule, Format, NodeId, Reason, WallTime};
 const SHORT_DELAY: Duration = Duration::from_secs(1);
 /// Time within which all hosts notice that their common gateway is silent.
 const GATEWAY_DELAY: Duration = Duration::from_secs(9);
+/// Time within which a host notices that its probe target is silent.
+const TARGET_DELAY: Duration = Duration::from_secs(5);
 /// Delay for a move that is only an attempt. Quiet clients show within it whether they are served.
 const ATTEMPT_DELAY: Duration = Duration::from_mins(1);
 /// Time until a node gets an address back after its first, second and later losses.
@@ -145,7 +147,15 @@ fn delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Duration {
         return Duration::ZERO;
     }
 
-    let long = view.timing.detection_time();
+    // A candidate may have lost its uplink in the same moment, and must have time to notice that.
+    // Evidence from probes of a path has already taken that time.
+    let mut long = view.timing.detection_time();
+    let is_from_probes =
+        evidence.is_from_observers() || evidence == Evidence::Path(PathFault::TargetSilent);
+    if ip.probe_target.is_some() && !is_from_probes {
+        long = long.max(TARGET_DELAY);
+    }
+
     match evidence {
         Evidence::Path(PathFault::NoCarrier | PathFault::LostRoute | PathFault::NoRoute)
             if !ip.provider.is_routed() =>

@@ -42,10 +42,12 @@ pub enum FaultKind {
     DiskSpace,
     /// A voter responds too late to another voter. The leader finds this fault.
     Distance,
+    /// The node has a second entrance, and loses many packets on its way to the first entrance.
+    EntranceLink,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -61,6 +63,7 @@ impl FaultKind {
         Self::Program,
         Self::DiskSpace,
         Self::Distance,
+        Self::EntranceLink,
     ];
 
     /// Returns the name in messages between nodes, and in logs.

@@ -290,3 +290,53 @@ fn the_silence_of_its_node_does_not_open_it() {
 
     assert!(is_closed(&cluster));
 }
+
+/// Repeats a fault of 2 s twice, with this pause. The long delay is 3 s.
+fn closes_after_two_faults(fail: fn(&mut Cluster), pause: Duration) -> bool {
+    let mut cluster = cluster();
+    for _ in 0..2 {
+        fail(&mut cluster);
+        cluster.run(2 * SECOND);
+
+        cluster.cut_off.clear();
+        cluster.silent.clear();
+        cluster.run(pause);
+    }
+    cluster.core.state.floating_ips[&second()].closure.is_some()
+}
+
+#[test]
+fn brief_faults_close_it_only_in_quick_succession() {
+    fn isolate(cluster: &mut Cluster) {
+        cluster.silent.insert(SBG_1);
+    }
+
+    for fail in [cut, isolate] {
+        assert!(closes_after_two_faults(fail, SECOND));
+        assert!(!closes_after_two_faults(fail, 4 * SECOND));
+    }
+}
+
+#[test]
+fn it_is_open_after_one_long_silence() {
+    let mut cluster = cluster();
+    cluster.silent.insert(SBG_1);
+    cluster.run(20 * SECOND);
+
+    cluster.silent.clear();
+    assert_stays_open(&mut cluster);
+}
+
+#[test]
+fn a_lossy_link_to_the_active_site_closes_it() {
+    let mut cluster = cluster();
+    cluster.adjust_report = |report| {
+        if report.node == SBG_1 {
+            report
+                .faults
+                .insert(FaultKind::EntranceLink, "loss".to_owned());
+        }
+    };
+
+    cluster.run_until("the closure", is_closed);
+}

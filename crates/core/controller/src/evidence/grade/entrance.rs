@@ -72,6 +72,7 @@ fn deficits(
     found.extend(down_routes(view, entrance));
     if view.site_of(node) != Some(active_site) {
         found.extend(faulty_link(view, entrance.report, other.node));
+        found.extend(lossy_link(view, entrance.report));
     }
 
     if reaches_redis(view, entrance.report) == Some(false)
@@ -141,6 +142,14 @@ fn faulty_link(view: &View<'_>, report: &NodeReport, owner: NodeId) -> Option<De
             format!("{}: {fault}", view.name(report.node)),
         )
     })
+}
+
+/// Returns a deficit if a node loses many packets on its way to the active site. The probes of the
+/// upstreams fail only now and then on such a link.
+fn lossy_link(view: &View<'_>, report: &NodeReport) -> Option<Deficit> {
+    let fault = report.faults.get(&FaultKind::EntranceLink)?;
+    let why = format!("{}: {fault}", view.name(report.node));
+    Some(Deficit::new(Impact::Lossy, why))
 }
 
 /// Returns a deficit if `node` misses upstreams of the active site that `other` reaches. Their

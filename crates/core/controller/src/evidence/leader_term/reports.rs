@@ -149,13 +149,14 @@ impl ReportLog {
     }
 }
 
-/// Whether two reports of a node agree on every fact that makes the node fit to own an address.
+/// Whether two reports of a node agree on every fact that makes a node fit to own an address.
 fn has_same_fitness(previous: &NodeReport, report: &NodeReport) -> bool {
     previous.incarnation == report.incarnation
         && previous.not_ready.is_some() == report.not_ready.is_some()
         && unable(previous).eq(unable(report))
         && previous.draining == report.draining
         && previous.store == report.store
+        && previous.peers_heard == report.peers_heard
 }
 
 /// Returns the addresses that a node reports it could not serve.

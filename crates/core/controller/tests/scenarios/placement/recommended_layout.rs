@@ -1,9 +1,9 @@
 //! Placement and maintenance with a fixed second entrance, and with instances on the nodes' hosts.
 
-use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, ip};
+use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_controller::{OperatorAction, ReleaseSource};
+use twinsite_controller::{NodeReport, Notice, OperatorAction, ReleaseSource};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, Command, FloatingIpName, NodeId, OperationKind};
 
@@ -152,4 +152,51 @@ fn a_draining_entrance_opens_when_the_first_is_lost() {
     cluster.run_until("the opening", |cluster| {
         cluster.core.state.closure(&second()).is_none()
     });
+}
+
+/// Silences gra while sbg-1 leads. Returns the time until the failover of a routed address, and the
+/// targets of the leadership transfers. Every transfer fails.
+fn lose_contact_with_gra(adjust_report: fn(&mut NodeReport)) -> (Duration, Vec<NodeId>) {
+    let mut cluster = Cluster::new(|spec| {
+        spec.floating_ips[0].provider = ProviderKind::Ovh;
+        add_entrance(spec);
+    });
+    let input = cluster.core.begin_term(SBG_1);
+    cluster.send(input);
+    cluster.run(SECOND);
+    cluster.notices.clear();
+
+    cluster.adjust_report = adjust_report;
+    cluster.silent.extend([GRA_1, GRA_2]);
+    let took = cluster.run_until("the failover", |cluster| {
+        cluster.owner_node() != Some(GRA_1)
+    });
+
+    let targets = cluster.notices.iter().filter_map(|notice| match notice {
+        Notice::LeadershipMoves { to, .. } => Some(*to),
+        _ => None,
+    });
+    (took, targets.collect())
+}
+
+#[test]
+fn a_leader_yields_to_the_voter_that_still_reaches_the_owner() {
+    let (took, targets) = lose_contact_with_gra(|report| {
+        if report.node != WITNESS {
+            report.peers_heard = [SBG_1, SBG_2, WITNESS].into();
+        }
+    });
+
+    assert_eq!(targets, [WITNESS]);
+    assert!(took < SECOND, "a failed transfer must end the wait");
+}
+
+#[test]
+fn a_dead_owner_is_replaced_without_a_transfer_or_a_wait() {
+    let (took, targets) = lose_contact_with_gra(|report| {
+        report.peers_heard = [SBG_1, SBG_2, WITNESS].into();
+    });
+
+    assert_eq!(targets, []);
+    assert!(took < SECOND / 2, "{took:?}");
 }

@@ -5,7 +5,7 @@ use crate::tasks::shared::NodeShared;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
-use twinsite_cluster_tasks::ping_interval;
+use twinsite_controller::report::ping_interval;
 use twinsite_health::SiteSilence;
 use twinsite_model::{ClusterSpec, NodeId, SiteName};
 
