@@ -2,6 +2,7 @@
 
 use crate::discovery::{Http2SupportCache, speaks_http2};
 use crate::dns_cache::{DnsCache, Retention, refresh};
+use crate::half_open::connect_half_open;
 use crate::proxy_header::{self, ClientEndpoints};
 use crate::stream::{Socket, Stream};
 use crate::target::ConnectTarget;
@@ -15,7 +16,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use twinsite_model::dial::DialMap;
-use twinsite_model::spec::{UpstreamProtocol, unix_socket};
+use twinsite_model::spec::{ProxyProtocol, UpstreamProtocol, unix_socket};
 
 /// Time after which the next address of a name is tried in parallel (RFC 8305 section 8).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -30,6 +31,9 @@ pub enum Purpose {
     Requests,
     /// A protocol upgrade, which always uses HTTP/1.1.
     Upgrade,
+    /// Only shows that a cleartext target listens. Its server accepts no TCP connection, if the
+    /// caller drops the stream immediately.
+    Probe,
 }
 
 /// The HTTP version to use on a connection.
@@ -161,6 +165,7 @@ impl Connector {
             target,
             addresses: Vec::new(),
             client,
+            purpose,
         };
 
         if unix_socket(&target.address).is_none() {
@@ -259,6 +264,7 @@ struct SocketOpener<'a> {
     target: &'a ConnectTarget,
     addresses: Vec<SocketAddr>,
     client: Option<ClientEndpoints>,
+    purpose: Purpose,
 }
 
 impl SocketOpener<'_> {
@@ -267,23 +273,47 @@ impl SocketOpener<'_> {
             Some(path) => Socket::Right(connect_unix(path).await?),
             None => {
                 let stream = match *self.addresses {
-                    [only] => crate::shortage::connect(self.dial.resolve(only))
-                        .await
-                        .map_err(ConnectError::Refused)?,
-                    _ => Box::pin(race_addresses(self.dial, &self.addresses, timeout)).await?,
+                    [only] => connect_address(self.dial.resolve(only), self.purpose).await?,
+                    _ => {
+                        Box::pin(race_addresses(
+                            self.dial,
+                            &self.addresses,
+                            self.purpose,
+                            timeout,
+                        ))
+                        .await?
+                    }
                 };
+
+                // A PROXY header would complete the handshake.
+                if self.purpose == Purpose::Probe {
+                    return Ok(Socket::Left(stream));
+                }
                 drop(stream.set_nodelay(true)); // affects only latency
                 Socket::Left(stream)
             }
         };
 
         if let Some(version) = self.target.proxy_protocol {
+            // Version 1 cannot mark a node's own connection, and Postfix warns of `UNKNOWN`.
+            let client = match (version, self.client) {
+                (ProxyProtocol::V1, None) => ClientEndpoints::of_own(&socket),
+                (_, client) => client,
+            };
             socket
-                .write_all(&proxy_header::encode(version, self.client)?)
+                .write_all(&proxy_header::encode(version, client)?)
                 .await?;
         }
         Ok(socket)
     }
+}
+
+async fn connect_address(address: SocketAddr, purpose: Purpose) -> io::Result<TcpStream> {
+    let connected = match purpose {
+        Purpose::Requests | Purpose::Upgrade => TcpStream::connect(address).await,
+        Purpose::Probe => connect_half_open(address).await,
+    };
+    connected.map_err(|error| crate::shortage::disambiguate(error, address))
 }
 
 /// Waits while the listener's queue is full, as TCP does.
@@ -311,6 +341,7 @@ const fn http_version(http2: bool) -> HttpVersion {
 async fn race_addresses(
     dial: &DialMap,
     addresses: &[SocketAddr],
+    purpose: Purpose,
     timeout: Duration,
 ) -> Result<TcpStream, ConnectError> {
     let count = u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
@@ -322,7 +353,7 @@ async fn race_addresses(
         attempts.extend(
             waiting
                 .next()
-                .map(|address| crate::shortage::connect(dial.resolve(*address))),
+                .map(|address| connect_address(dial.resolve(*address), purpose)),
         );
 
         tokio::select! {
@@ -509,12 +540,12 @@ mod tests {
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let bad = closed.local_addr().unwrap();
-        let stream = race_addresses(&DialMap::default(), &[bad, good], SOON)
+        let stream = race_addresses(&DialMap::default(), &[bad, good], Purpose::Requests, SOON)
             .await
             .unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
 
-        let error = race_addresses(&DialMap::default(), &[bad, bad], SOON)
+        let error = race_addresses(&DialMap::default(), &[bad, bad], Purpose::Requests, SOON)
             .await
             .unwrap_err();
         assert!(matches!(error, ConnectError::Refused(_)), "{error}");
@@ -528,9 +559,14 @@ mod tests {
         // A listener whose queue is full answers no more connection attempts.
         let silent = socket_with_full_queue();
         let begun = Instant::now();
-        let stream = race_addresses(&DialMap::default(), &[silent.address, good], SOON)
-            .await
-            .unwrap();
+        let stream = race_addresses(
+            &DialMap::default(),
+            &[silent.address, good],
+            Purpose::Requests,
+            SOON,
+        )
+        .await
+        .unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
         assert!(
             begun.elapsed() >= ATTEMPT_DELAY,

@@ -10,6 +10,7 @@
 //! | `trust` | verification of upstream certificates |
 //! | `pem` | error messages for certificate and key files that do not reveal their content |
 //! | `discovery` | detects whether an h2c upstream really supports HTTP/2 |
+//! | `half_open` | probes of a port that its server does not notice |
 //! | `proxy_header` | the PROXY protocol towards upstreams |
 //! | `request` | one HTTP request on a connection of its own |
 //! | `shortage` | failures for lack of ports or descriptors on this host |
@@ -19,6 +20,7 @@
 mod connector;
 mod discovery;
 mod dns_cache;
+mod half_open;
 pub mod http_server;
 mod pem;
 mod proxy_header;
@@ -30,6 +32,7 @@ mod trust;
 
 pub use connector::{ConnectError, Connector, HttpVersion, Purpose};
 pub use dns_cache::{look_up, refresh, resolve};
+pub use half_open::connect_half_open;
 pub use pem::{key_problem, pem_problem, read_lenient_pem};
 pub use proxy_header::ClientEndpoints;
 pub use request::{Io, RequestError, fetch, send_request, start_tls};

@@ -1,5 +1,6 @@
 //! The PROXY protocol header, which names the client of a connection to an upstream.
 
+use crate::stream::Socket;
 use ppp::{v1, v2};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -15,6 +16,17 @@ pub struct ClientEndpoints {
 }
 
 impl ClientEndpoints {
+    /// Returns the ends of a TCP connection whose client is this node.
+    pub(crate) fn of_own(socket: &Socket) -> Option<Self> {
+        let Socket::Left(stream) = socket else {
+            return None;
+        };
+        Some(Self {
+            source: stream.local_addr().ok()?,
+            destination: stream.peer_addr().ok()?,
+        })
+    }
+
     /// Returns both ends in one address family, as the header requires.
     fn in_one_family(self) -> (SocketAddr, SocketAddr) {
         let is_mixed = self.source.ip().to_canonical().is_ipv4()

@@ -4,7 +4,6 @@
 use crate::ConnectError;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use tokio::net::TcpStream;
 
 /// Linux's error numbers for too many open files, in the system and in the process. They have no
 /// stable [`ErrorKind`].
@@ -36,18 +35,17 @@ impl ConnectError {
     }
 }
 
-/// Opens a TCP connection. The error `AddrNotAvailable` always means that the ports are used up.
+/// Corrects the error of a TCP connection, so that `AddrNotAvailable` always means that the ports
+/// are used up.
 ///
 /// Linux also returns that error if the host has no source address for the target, as without IPv6.
-pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    TcpStream::connect(address)
-        .await
-        .map_err(|error| match error.kind() {
-            ErrorKind::AddrNotAvailable if lacks_source_address(address) => {
-                ErrorKind::NetworkUnreachable.into()
-            }
-            _ => error,
-        })
+pub(crate) fn disambiguate(error: io::Error, target: SocketAddr) -> io::Error {
+    match error.kind() {
+        ErrorKind::AddrNotAvailable if lacks_source_address(target) => {
+            ErrorKind::NetworkUnreachable.into()
+        }
+        _ => error,
+    }
 }
 
 /// Connecting a UDP socket selects a source address, needs no TCP port, and sends no packet.

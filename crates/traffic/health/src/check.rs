@@ -103,6 +103,8 @@ pub(crate) struct Checker {
     settings: ProbeSettings,
     timeout: Duration,
     handshake: bool,
+    /// Purpose of a connection without a request.
+    connect_purpose: Purpose,
     cookies: CookieJar,
     /// `ETag` of Socket.IO's script. It saves a transfer of 150 kB in each check.
     etag: Option<HeaderValue>,
@@ -128,6 +130,13 @@ impl Checker {
         }
         target.protocol = settings.protocol.unwrap_or(target.protocol);
 
+        // Only HTTP servers expect unused connections, which browsers open too.
+        let connect_purpose = if is_tcp {
+            Purpose::Probe
+        } else {
+            Purpose::Requests
+        };
+
         let timeout = health.timeout.0;
         let handshake = health.socket_io && !is_tcp;
         let cookies = CookieJar::default();
@@ -138,6 +147,7 @@ impl Checker {
             settings,
             timeout,
             handshake,
+            connect_purpose,
             cookies,
             etag: None,
             late_streak: 0,
@@ -220,7 +230,7 @@ impl Checker {
                     proxy_protocol: self.target.proxy_protocol,
                     ..ConnectTarget::cleartext(address)
                 },
-                Purpose::Requests,
+                self.connect_purpose,
                 timeout,
             )
             .await;
@@ -359,6 +369,68 @@ pub(crate) fn judge_handshake(answer: &ProbeResponse) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncBufReadExt, BufReader};
+    use twinsite_model::spec::{ProbeOverrides, ProxyProtocol};
+
+    fn checker(
+        at: std::net::SocketAddr,
+        probe: ProbeKind,
+        proxy_protocol: Option<ProxyProtocol>,
+    ) -> Checker {
+        let target = ConnectTarget {
+            protocol: UpstreamProtocol::Tcp,
+            proxy_protocol,
+            ..ConnectTarget::cleartext(at.to_string())
+        };
+        let mut health = HealthSpec {
+            probe,
+            ..HealthSpec::default()
+        };
+        health.timeout.0 = Duration::from_mins(1);
+        let settings = health.probe_with(&ProbeOverrides::default());
+        Checker::new(Arc::default(), target, settings, &health)
+    }
+
+    #[tokio::test]
+    async fn a_tcp_server_accepts_no_connection_from_a_probe() {
+        for proxy_protocol in [None, Some(ProxyProtocol::V1), Some(ProxyProtocol::V2)] {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            listener.set_nonblocking(true).unwrap();
+            let mut checker = checker(
+                listener.local_addr().unwrap(),
+                ProbeKind::Tcp,
+                proxy_protocol,
+            );
+
+            // The kernel completes the handshake if this thread stalls.
+            let mut stalls = 0;
+            for _ in 0..50 {
+                let began = Instant::now();
+                assert_eq!(checker.check().await, Ok(()));
+                stalls += usize::from(began.elapsed() > Duration::from_millis(20));
+            }
+
+            let accepted = listener.incoming().take_while(Result::is_ok).count();
+            assert!(accepted <= stalls, "{accepted} with {proxy_protocol:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_probe_names_its_real_addresses_in_version_1() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at = listener.local_addr().unwrap();
+        let mut checker = checker(at, ProbeKind::Http, Some(ProxyProtocol::V1));
+        tokio::spawn(async move { checker.check().await });
+
+        let (stream, from) = listener.accept().await.unwrap();
+        let header = BufReader::new(stream).lines().next_line().await.unwrap();
+        let wanted = format!(
+            "PROXY TCP4 127.0.0.1 127.0.0.1 {} {}",
+            from.port(),
+            at.port()
+        );
+        assert_eq!(header, Some(wanted));
+    }
 
     #[test]
     fn only_a_known_bad_value_is_a_failure() {

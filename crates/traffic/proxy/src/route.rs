@@ -7,6 +7,7 @@ pub(crate) mod edits;
 pub(crate) mod forward;
 mod host;
 pub(crate) mod match_input;
+mod misdirected;
 mod path_readings;
 mod request_checks;
 pub(crate) mod rewrite;

@@ -11,7 +11,9 @@
 //! serve a floating IP.
 
 mod copy;
+mod delivery;
 mod frames;
+mod send_queue;
 pub(crate) mod tcp;
 pub(crate) mod upgrade;
 

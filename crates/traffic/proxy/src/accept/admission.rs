@@ -8,6 +8,7 @@
 //! The *specification* is the cluster's agreed configuration. A *core* is one worker thread.
 
 use super::fair_share::{Applicant, ClientKey, FairShare, SharePermit};
+use super::port_role::Service;
 use crate::observe::overload::{Limit, OverloadRecord};
 use crate::runtime::descriptors::Descriptors;
 use crate::runtime::memory::MemoryLedger;
@@ -17,7 +18,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
 use twinsite_model::spec::ProxySpec;
 
@@ -35,6 +36,8 @@ pub(crate) struct Admission {
     /// The connection limit at the time of the last accepted connection.
     max: AtomicU32,
     nodes: Mutex<BTreeSet<IpAddr>>,
+    /// Whether all nodes probe ports without a connection that this node accepts.
+    pub(crate) are_probes_half_open: AtomicBool,
     pub(crate) memory: MemoryLedger,
     pub(crate) overload: OverloadRecord,
     full_log: LogThrottle,
@@ -75,6 +78,7 @@ impl Admission {
             streams: Arc::default(),
             max: AtomicU32::new(descriptors.connections_max()),
             nodes: Mutex::default(),
+            are_probes_half_open: AtomicBool::new(false),
             memory: MemoryLedger::default(),
             overload: OverloadRecord::default(),
             full_log: LogThrottle::new(),
@@ -99,6 +103,7 @@ impl Admission {
         core_connections: &Arc<AtomicU32>,
         stream: &impl AsRawFd,
         peer: IpAddr,
+        service: Service,
         limits: &ProxySpec,
         allows_overload_response: bool,
     ) -> Option<ConnectionPermit> {
@@ -123,7 +128,9 @@ impl Admission {
 
         let mut serving_permit = None;
         if leaves_reserve {
-            serving_permit = self.connections.take(max, || Some(ClientKey::of(peer)));
+            serving_permit = self
+                .connections
+                .take(max, service, || Some(ClientKey::of(peer)));
         }
         if serving_permit.is_none() {
             self.record_full(&self.connections, by_specification);
@@ -131,7 +138,7 @@ impl Admission {
             // `confirm` later tests by this limit whether the node is still full. Without spare
             // descriptors it is zero, so that the node counts as full even with few connections.
             let max_at_confirmation = if leaves_reserve { max } else { 0 };
-            serving_permit = self.take_provisional(peer, limits, max_at_confirmation);
+            serving_permit = self.take_provisional(peer, service, limits, max_at_confirmation);
         }
 
         let is_for_rejection = serving_permit.is_none();
@@ -156,10 +163,17 @@ impl Admission {
     /// Takes one of the few permits for overload responses. They are attributed to no client.
     fn take_for_overload_response(&self) -> Option<SharePermit> {
         let responses_max = self.descriptors.overload_responses_max();
-        self.overload_responses.take(responses_max, || None)
+        self.overload_responses
+            .take(responses_max, Service::Web, || None)
     }
 
-    fn take_provisional(&self, peer: IpAddr, limits: &ProxySpec, max: u32) -> Option<SharePermit> {
+    fn take_provisional(
+        &self,
+        peer: IpAddr,
+        service: Service,
+        limits: &ProxySpec,
+        max: u32,
+    ) -> Option<SharePermit> {
         let is_proxy = limits
             .trusted_proxies
             .iter()
@@ -167,6 +181,7 @@ impl Admission {
             .any(|prefix| prefix.contains(peer));
         let applicant = Applicant {
             key: ClientKey::of(peer),
+            service,
             is_proxy,
         };
 
@@ -179,7 +194,7 @@ impl Admission {
     pub(crate) fn stream(&self, client: impl Fn() -> ClientKey) -> Option<SharePermit> {
         let allowed = self.max.load(Ordering::Relaxed);
         let max = allowed.min(self.descriptors.streams_beside(self.connections.open()));
-        if let Some(permit) = self.streams.take(max, || Some(client())) {
+        if let Some(permit) = self.streams.take(max, Service::Web, || Some(client())) {
             return Some(permit);
         }
 
@@ -189,6 +204,7 @@ impl Admission {
         // The request has already arrived, so its provisional permit is confirmed at once.
         let applicant = Applicant {
             key: client(),
+            service: Service::Web,
             is_proxy: false,
         };
         let permit =
@@ -226,6 +242,11 @@ impl Admission {
     /// Whether an address belongs to a host of the cluster.
     pub(crate) fn is_node(&self, address: IpAddr) -> bool {
         self.nodes.lock().contains(&address.to_canonical())
+    }
+
+    /// Whether an accepted connection from this address may be the probe of an older node.
+    pub(crate) fn may_be_probe(&self, address: IpAddr) -> bool {
+        !self.are_probes_half_open.load(Ordering::Relaxed) && self.is_node(address)
     }
 
     /// Replaces the cluster's own addresses, whose probes always get a provisional permit.

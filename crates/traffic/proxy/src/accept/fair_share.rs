@@ -3,11 +3,16 @@
 //!
 //! A newcomer first gets a provisional permit from a reserve, which costs nobody a connection. Only
 //! its first request makes another connection give way, by the [rule](crate::closing).
+//!
+//! That connection belongs to the newcomer's own [`Service`], so that web visitors cannot evict a
+//! database's pool. The exception is a client with more than half of all permits, which could
+//! otherwise lock every other service out.
 
 mod ledger;
 #[cfg(test)]
 mod tests;
 
+use super::port_role::Service;
 use crate::closing::Work;
 use ledger::Ledger;
 use parking_lot::Mutex;
@@ -51,6 +56,7 @@ impl std::fmt::Display for ClientKey {
 #[derive(Clone, Copy)]
 pub(crate) struct Applicant {
     pub(crate) key: ClientKey,
+    pub(crate) service: Service,
     /// Whether it is a proxy that has not named its client yet. That client may be a new one.
     pub(crate) is_proxy: bool,
 }
@@ -69,17 +75,23 @@ struct Holders {
     /// The permits that are not revoked.
     permits: BTreeMap<u64, (ClientKey, Arc<Usage>)>,
     provisional: Ledger,
+    services: BTreeMap<Service, ServiceHolders>,
+    /// Number of permits that are revoked and not yet dropped.
+    leaving: u32,
+}
+
+#[derive(Default)]
+struct ServiceHolders {
     confirmed: Ledger,
     /// The confirmed permits that may have no work. A search removes the others, so that a request
     /// needs no lock.
     idle: Ledger,
-    /// Number of permits that are revoked and not yet dropped.
-    leaving: u32,
 }
 
 /// The state of a permit that belongs to a client.
 struct Usage {
     id: u64,
+    service: Service,
     share: Arc<FairShare>,
     /// The limit at the time of the application.
     max: u32,
@@ -119,16 +131,19 @@ impl Holders {
             self.provisional.insert(client, usage.id);
         } else {
             usage.is_listed_as_idle.store(true, Ordering::SeqCst);
-            self.confirmed.insert(client, usage.id);
-            self.idle.insert(client, usage.id);
+            let service = self.services.entry(usage.service).or_default();
+            service.confirmed.insert(client, usage.id);
+            service.idle.insert(client, usage.id);
         }
         self.permits.insert(usage.id, (client, usage));
     }
 
     fn remove(&mut self, id: u64) -> Option<Arc<Usage>> {
         let (client, usage) = self.permits.remove(&id)?;
-        for ledger in [&mut self.provisional, &mut self.confirmed, &mut self.idle] {
-            ledger.remove(client, id);
+        self.provisional.remove(client, id);
+        if let Some(service) = self.services.get_mut(&usage.service) {
+            service.confirmed.remove(client, id);
+            service.idle.remove(client, id);
         }
         Some(usage)
     }
@@ -144,23 +159,37 @@ impl Holders {
         Some(())
     }
 
-    /// Returns the largest holder, if it has clearly more than the applicant.
-    fn larger_than(&self, applicant: Applicant) -> Option<ClientKey> {
-        let own = if applicant.is_proxy {
-            0
-        } else {
-            self.confirmed.count(applicant.key)
+    /// Returns the largest holder of each service, after its number of permits.
+    fn largest_of_each(&self) -> impl Iterator<Item = (usize, ClientKey, Service)> {
+        self.services.iter().filter_map(|(service, holders)| {
+            let (count, client) = holders.confirmed.largest()?;
+            Some((count, client, *service))
+        })
+    }
+
+    /// Returns the largest holder that the applicant may evict, if it has clearly more than the
+    /// applicant. `open` is the number of all permits.
+    fn larger_than(&self, applicant: Applicant, open: u32) -> Option<(Service, ClientKey)> {
+        let own = match self.services.get(&applicant.service) {
+            Some(holders) if !applicant.is_proxy => holders.confirmed.count(applicant.key),
+            _ => 0,
         };
-        let (count, largest) = self.confirmed.largest()?;
+        let (count, largest, service) = self
+            .largest_of_each()
+            .filter(|(count, _, service)| {
+                *service == applicant.service || 2 * count > open as usize
+            })
+            .max()?;
         let has_clear_lead = count >= own + own / 4 + LEAD_MIN;
-        (has_clear_lead && largest != applicant.key).then_some(largest)
+        (has_clear_lead && largest != applicant.key).then_some((service, largest))
     }
 
     /// Returns the oldest permit without work, of the client that has the most.
-    fn idle_permit(&mut self) -> Option<u64> {
+    fn idle_permit(&mut self, service: Service) -> Option<u64> {
+        let idle = &mut self.services.get_mut(&service)?.idle;
         loop {
-            let (_, client) = self.idle.largest()?;
-            let id = self.idle.of(client).next()?;
+            let (_, client) = idle.largest()?;
+            let id = idle.of(client).next()?;
             let (_, usage) = self.permits.get(&id)?;
             // In this order, a request that ends meanwhile lists its permit again.
             usage.is_listed_as_idle.store(false, Ordering::SeqCst);
@@ -168,19 +197,21 @@ impl Holders {
                 usage.is_listed_as_idle.store(true, Ordering::SeqCst);
                 return Some(id);
             }
-            self.idle.remove(client, id);
+            idle.remove(client, id);
         }
     }
 
     /// Returns the permit that gives way to the applicant.
-    fn victim(&mut self, applicant: Applicant) -> Option<u64> {
-        let largest = self.larger_than(applicant)?;
-        if let Some(idle) = self.idle_permit() {
+    fn victim(&mut self, applicant: Applicant, open: u32) -> Option<u64> {
+        let (service, largest) = self.larger_than(applicant, open)?;
+        if let Some(idle) = self.idle_permit(service) {
             return Some(idle);
         }
 
         // Among permits with equal work, the newest gives way.
-        self.confirmed
+        self.services
+            .get(&service)?
+            .confirmed
             .of(largest)
             .rev()
             .min_by_key(|id| self.permits.get(id).map(|(_, usage)| usage.work()))
@@ -205,12 +236,14 @@ impl FairShare {
         self: &Arc<Self>,
         holders: &mut Holders,
         client: ClientKey,
+        service: Service,
         max: u32,
         is_provisional: bool,
     ) -> SharePermit {
         holders.next_id += 1;
         let usage = Arc::new(Usage {
             id: holders.next_id,
+            service,
             share: Arc::clone(self),
             max,
             revoked: CancellationToken::new(),
@@ -231,12 +264,13 @@ impl FairShare {
     pub(crate) fn take(
         self: &Arc<Self>,
         max: u32,
+        service: Service,
         client: impl FnOnce() -> Option<ClientKey>,
     ) -> Option<SharePermit> {
         let before = self.count_below(max)?;
         let is_tracked = before >= max / UNTRACKED_FRACTION;
         if is_tracked && let Some(client) = client() {
-            return Some(self.track(&mut self.holders.lock(), client, max, false));
+            return Some(self.track(&mut self.holders.lock(), client, service, max, false));
         }
 
         Some(SharePermit {
@@ -255,7 +289,7 @@ impl FairShare {
         reserve: u32,
     ) -> Option<SharePermit> {
         let mut holders = self.holders.lock();
-        if !is_node && holders.larger_than(applicant).is_none() {
+        if !is_node && holders.larger_than(applicant, self.open()).is_none() {
             return None;
         }
 
@@ -268,12 +302,12 @@ impl FairShare {
             holders.revoke(oldest, reserve)?;
         }
 
-        Some(self.track(&mut holders, applicant.key, max, true))
+        Some(self.track(&mut holders, applicant.key, applicant.service, max, true))
     }
 
     /// Returns the largest holder, if it has a quarter of the permits.
     pub(crate) fn dominant(&self) -> Option<ClientKey> {
-        let (count, client) = self.holders.lock().confirmed.largest()?;
+        let (count, client, _) = self.holders.lock().largest_of_each().max()?;
         (4 * count >= self.open() as usize).then_some(client)
     }
 }
@@ -303,10 +337,12 @@ impl SharePermit {
 
         let is_full = self.share.count_below(usage.max).is_none();
         if is_full {
-            let victim = holders.victim(Applicant {
+            let applicant = Applicant {
                 key,
+                service: usage.service,
                 is_proxy: false,
-            })?;
+            };
+            let victim = holders.victim(applicant, self.share.open())?;
             holders.revoke(victim, leaving_max)?;
             self.share.open.fetch_add(1, Ordering::AcqRel);
         }

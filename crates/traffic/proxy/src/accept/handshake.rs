@@ -121,8 +121,10 @@ pub(crate) async fn handshake(
             });
         }
         PortRole::Https => None,
-        // A host of the cluster probes a port by connecting and closing without data.
-        PortRole::Tcp if core.admission.is_node(peer.ip()) && closes_at_once(&mut io).await => {
+        // An older node probes a port by connecting and closing without data.
+        PortRole::Tcp
+            if core.admission.may_be_probe(peer.ip()) && closes_at_once(&mut io).await =>
+        {
             return Err(HandshakeError::Probe);
         }
         // Without TLS, there is no server name, so the port alone chooses the route.

@@ -34,7 +34,7 @@ pub(crate) fn may_be_quiet(headers: &HeaderMap) -> bool {
     is_grpc(headers) || has_type(headers, b"text/event-stream")
 }
 
-fn tcp_socket(stream: &Stream) -> Option<&TcpStream> {
+pub(crate) fn tcp_socket(stream: &Stream) -> Option<&TcpStream> {
     let socket = match stream {
         Stream::Left(socket) => socket,
         Stream::Right(tls) => tls.get_ref().0,

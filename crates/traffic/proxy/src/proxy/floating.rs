@@ -17,9 +17,10 @@ use crate::accept::port_role::PortRole;
 use crate::runtime::cores::AcceptedConnection;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use twinsite_model::FloatingIpName;
+use twinsite_model::{FloatingIpName, Format};
 
 /// Maximum time for connections to close gracefully.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -50,6 +51,13 @@ impl AddressGroups {
 }
 
 impl Proxy {
+    /// Sets the cluster's format. While older nodes may run, a silent client on a node's host waits
+    /// briefly at a TCP route, because it may be their probe.
+    pub fn set_format(&self, format: Format) {
+        let are_half_open = &self.inner.admission.are_probes_half_open;
+        are_half_open.store(format >= Format::ROUTE_OUTAGES, Ordering::Relaxed);
+    }
+
     /// Returns the runtime of the core on which a new listener of a floating IP should accept;
     /// `None` until that core runs.
     pub fn runtime_for_listener(&self) -> Option<Handle> {
@@ -92,6 +100,7 @@ impl Proxy {
             &core.taken,
             &stream,
             client.ip(),
+            role.service(server.port()),
             &table.limits,
             is_plain_http,
         ) else {
@@ -224,6 +233,14 @@ impl Proxy {
             .flat_map(AddressGroups::both)
             .map(|group| group.load())
             .sum()
+    }
+
+    /// Returns the number of tunnels at floating IPs whose clients are on this host. No move keeps
+    /// them.
+    pub fn local_tunnels(&self) -> u32 {
+        let floating = self.floating();
+        let groups = floating.groups.values();
+        groups.map(|groups| groups.transient.load().tunnels).sum()
     }
 
     /// Closes all connections of a floating IP, except kept ones. Aborts those that have not closed

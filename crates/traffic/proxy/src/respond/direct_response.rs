@@ -23,6 +23,8 @@ pub(crate) enum RequestError {
     Method,
     #[error("no route for this host and path")]
     NoRoute,
+    #[error("this host needs a connection of its own")]
+    Misdirected,
     #[error("the request head is too large")]
     HeadTooLarge,
     #[error("the target or a header is too long for the conditions or rewrites of the routes")]
@@ -72,6 +74,7 @@ impl RequestError {
             Self::UnknownCoding => StatusCode::NOT_IMPLEMENTED,
             Self::Method => StatusCode::METHOD_NOT_ALLOWED,
             Self::NoRoute => StatusCode::NOT_FOUND,
+            Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
             Self::HeadTooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
             Self::TooCostly => StatusCode::URI_TOO_LONG,
             Self::TooManyPasswords => StatusCode::TOO_MANY_REQUESTS,

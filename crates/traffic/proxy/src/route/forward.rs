@@ -18,6 +18,7 @@ use super::client_address::Origin;
 use super::edits::{Edits, Values};
 use super::host::Host;
 use super::match_input::{MatchInput, PathSpellings, RequestMemo};
+use super::misdirected::is_misdirected;
 use super::path_readings::has_segment;
 use super::request_checks;
 use super::rewrite;
@@ -301,6 +302,9 @@ impl Router<'_> {
             return Err(self.log_unrouted(&request, origin, RequestError::NodeFull));
         }
         let host = checked_host.map_err(|problem| self.log_unrouted(&request, origin, problem))?;
+        if is_misdirected(self.table, port, host.name()) {
+            return Err(self.log_unrouted(&request, origin, RequestError::Misdirected));
+        }
 
         let mut input = MatchInput {
             host: &host,

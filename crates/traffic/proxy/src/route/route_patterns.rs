@@ -33,17 +33,25 @@ impl HostPattern {
         match self {
             Self::Any => true,
             Self::Exact(name) => host.eq_ignore_ascii_case(name),
-            Self::Below(suffix) => {
-                let Some(cut) = host.len().checked_sub(suffix.len()) else {
-                    return false;
-                };
-                cut > 0
-                    && host
-                        .get(cut..)
-                        .is_some_and(|end| end.eq_ignore_ascii_case(suffix))
-            }
+            Self::Below(suffix) => is_below(host, suffix),
         }
     }
+
+    /// Matches a pattern as it is written, without an allocation.
+    pub(crate) fn written_matches(written: &str, host: &str) -> bool {
+        match written.strip_prefix('*') {
+            Some(suffix) => is_below(host, suffix),
+            None => host.eq_ignore_ascii_case(written),
+        }
+    }
+}
+
+fn is_below(host: &str, suffix: &str) -> bool {
+    let cut = host.len().saturating_sub(suffix.len());
+    cut > 0
+        && host
+            .get(cut..)
+            .is_some_and(|end| end.eq_ignore_ascii_case(suffix))
 }
 
 impl PathPattern {

@@ -302,6 +302,7 @@ impl CoreListener {
             &core.taken,
             &stream,
             ends.client.ip(),
+            role.service(ends.server.port()),
             &table.limits,
             is_plain_http,
         ) else {

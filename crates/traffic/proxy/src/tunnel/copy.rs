@@ -3,18 +3,25 @@
 //! *Up* is from the client to the upstream, and *down* is the reverse. A *room* is the meeting that
 //! a WebSocket belongs to. The relay follows the WebSocket frames towards the client, because it
 //! can insert a close frame only between two of them.
+//!
+//! An error never overtakes data. If one side fails, the other side first gets all bytes that have
+//! arrived from the failed one.
 
 use super::Tunnel;
+use super::delivery::{Delivery, Progress};
 use super::frames::FrameBoundary;
-use crate::accept::client_stream::ClientStream;
+use super::send_queue::unacknowledged_bytes;
+use crate::accept::client_stream::{ClientStream, socket_of};
 use crate::accept::read_ahead::read_and;
 use crate::balance::live_rooms::CloseSignal;
+use crate::exchange::streams::tcp_socket;
 use crate::route::table::UpstreamLoad;
 use crate::runtime::memory::Charge;
 use crate::runtime::timers::coarse_now;
 use bytes::Bytes;
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -50,6 +57,8 @@ pub(super) struct Relay {
     upwards_first: bool,
     pub(super) load: Arc<UpstreamLoad>,
     in_room: Option<Arc<CloseSignal>>,
+    /// Present once a side has failed.
+    delivery: Option<Box<Delivery>>,
 }
 
 impl Relay {
@@ -74,6 +83,7 @@ impl Relay {
                 .live
                 .as_ref()
                 .map(|live| Arc::clone(&live.close_signal)),
+            delivery: None,
         }
     }
 
@@ -82,7 +92,8 @@ impl Relay {
         [self.to_upstream.total, self.to_client.total]
     }
 
-    /// Copies as much as possible. Ready when both directions are done.
+    /// Copies as much as possible. Ready when both directions are done, or the last bytes of a
+    /// failed side are delivered.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut moved_up = false;
         let mut moved_down = false;
@@ -108,9 +119,36 @@ impl Relay {
 
         match (up, down) {
             (Poll::Ready(Err(error)), _) | (_, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
+            _ if self.to_upstream.discards || self.to_client.discards => {
+                ready!(self.poll_delivery(cx));
+                Poll::Ready(Err(ErrorKind::ConnectionReset.into()))
+            }
             (Poll::Ready(Ok(())), Poll::Ready(Ok(()))) => Poll::Ready(Ok(())),
             _ => Poll::Pending,
         }
+    }
+
+    /// Ready once the remaining side has the last bytes of the failed one.
+    #[cold]
+    fn poll_delivery(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.to_upstream.discards && self.to_client.discards {
+            return Poll::Ready(());
+        }
+
+        let delivery = self
+            .delivery
+            .get_or_insert_with(|| Box::new(Delivery::new()));
+        delivery.poll(cx, || {
+            if self.to_upstream.discards {
+                let queue = socket_of(&self.client).with_socket(unacknowledged_bytes);
+                self.to_client.progress(queue.flatten())
+            } else {
+                // A Unix socket has no send queue.
+                let socket = tcp_socket(&self.upstream).map(AsFd::as_fd);
+                self.to_upstream
+                    .progress(socket.and_then(unacknowledged_bytes))
+            }
+        })
     }
 
     /// Reports the traffic of one poll to the idle timeout, the upstream's health and the room.
@@ -133,21 +171,31 @@ impl Relay {
     }
 
     fn poll_up(&mut self, cx: &mut Context<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
-        self.to_upstream
-            .poll(cx, &mut self.client, &mut self.upstream, moved, |_| true)
+        let copied = self
+            .to_upstream
+            .poll(cx, &mut self.client, &mut self.upstream, moved, |_| true);
+        match ready!(copied) {
+            Ok(()) => Poll::Ready(Ok(())),
+            Err(failure) => self.to_upstream.fail(cx, &mut self.to_client, failure),
+        }
     }
 
     fn poll_down(&mut self, cx: &mut Context<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
         let boundary = &mut self.boundary;
         let stops_at_frame_end = self.stops_at_frame_end;
-        self.to_client
-            .poll(cx, &mut self.upstream, &mut self.client, moved, |bytes| {
-                let Some(boundary) = boundary else {
-                    return true;
-                };
-                boundary.take(bytes);
-                !stops_at_frame_end || !boundary.is_between_frames()
-            })
+        let copied =
+            self.to_client
+                .poll(cx, &mut self.upstream, &mut self.client, moved, |bytes| {
+                    let Some(boundary) = boundary else {
+                        return true;
+                    };
+                    boundary.take(bytes);
+                    !stops_at_frame_end || !boundary.is_between_frames()
+                });
+        match ready!(copied) {
+            Ok(()) => Poll::Ready(Ok(())),
+            Err(failure) => self.to_client.fail(cx, &mut self.to_upstream, failure),
+        }
     }
 
     fn is_between_frames(&self) -> bool {
@@ -187,6 +235,23 @@ impl Relay {
     }
 }
 
+/// A failed operation of one direction.
+enum Failure {
+    Read(io::Error),
+    Write(io::Error),
+}
+
+/// The state of a direction's reader.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Intact,
+    /// A write has failed on the reader's connection, and has consumed the socket's error. The
+    /// kernel still returns the received bytes, and then a false end of the stream.
+    Reset,
+    /// A read has failed. Only TLS may still hold bytes.
+    Failed,
+}
+
 /// One direction: from a reader to a writer.
 struct Direction {
     /// Bytes that were read and not yet written.
@@ -198,6 +263,10 @@ struct Direction {
     /// Maximum number of bytes per read; `None` unless the client holds much memory.
     read_limit: Option<usize>,
     read_ended: bool,
+    source: Source,
+    /// Whether the writer's side has failed. Reading continues, because a peer that is blocked in a
+    /// write would never take its own last bytes.
+    discards: bool,
     /// Whether TLS may still buffer written bytes.
     unflushed: bool,
     done: bool,
@@ -220,6 +289,8 @@ impl Direction {
             read_limit: None,
             rest,
             read_ended: false,
+            source: Source::Intact,
+            discards: false,
             unflushed: false,
             done: false,
         }
@@ -238,6 +309,52 @@ impl Direction {
         }
     }
 
+    fn progress(&self, unacknowledged_bytes: Option<u32>) -> Progress {
+        Progress {
+            read_bytes: self.total,
+            is_all_written: self.done,
+            unacknowledged_bytes: unacknowledged_bytes.unwrap_or(0),
+        }
+    }
+
+    /// Records the failure of one side in both directions, and asks for another poll. Ready only at
+    /// the end of the lease, after which no byte may pass.
+    #[cold]
+    fn fail(
+        &mut self,
+        cx: &Context<'_>,
+        reverse: &mut Self,
+        failure: Failure,
+    ) -> Poll<io::Result<()>> {
+        match failure {
+            Failure::Read(error) | Failure::Write(error)
+                if error.kind() == ErrorKind::PermissionDenied =>
+            {
+                return Poll::Ready(Err(error));
+            }
+            Failure::Read(_) => {
+                self.source = Source::Failed;
+                reverse.discard();
+            }
+            Failure::Write(error) => {
+                // Linux reports a broken pipe if the peer's data was complete before its reset.
+                if error.kind() != ErrorKind::BrokenPipe {
+                    reverse.source = reverse.source.max(Source::Reset);
+                }
+                self.discard();
+            }
+        }
+
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    fn discard(&mut self) {
+        self.discards = true;
+        self.rest = Bytes::new();
+        self.unflushed = false;
+    }
+
     /// Copies bytes as far as both sides allow. `may_continue_after` receives the written bytes and
     /// returns whether to continue.
     ///
@@ -250,13 +367,13 @@ impl Direction {
         writer: &mut (impl AsyncWrite + Unpin),
         moved: &mut bool,
         mut may_continue_after: impl FnMut(&[u8]) -> bool,
-    ) -> Poll<io::Result<()>> {
+    ) -> Poll<Result<(), Failure>> {
         for _ in 0..STEPS_MAX {
             if self.done {
                 return Poll::Ready(Ok(()));
             }
             if !self.is_empty() {
-                let count = ready!(write(cx, writer, &self.rest))?;
+                let count = ready!(write(cx, writer, &self.rest)).map_err(Failure::Write)?;
                 *moved = true;
                 self.unflushed = true;
 
@@ -278,26 +395,43 @@ impl Direction {
 
             // The next read may wait indefinitely, so no bytes may stay in the TLS buffer.
             if self.unflushed {
-                ready!(Pin::new(&mut *writer).poll_flush(cx))?;
+                ready!(Pin::new(&mut *writer).poll_flush(cx)).map_err(Failure::Write)?;
                 self.unflushed = false;
             }
 
             // The close is passed on in this direction only. The other direction may go on.
             if self.read_ended {
-                ready!(Pin::new(&mut *writer).poll_shutdown(cx))?;
+                // An orderly close would pass a broken stream off as complete.
+                if self.source == Source::Intact && !self.discards {
+                    ready!(shut_down(cx, writer)).map_err(Failure::Write)?;
+                }
                 self.done = true;
                 continue;
             }
 
             // `read_and` reads once into a buffer that the thread's connections share. The closure
             // gets the bytes, or an empty slice at the end of the stream.
-            let goes_on = read_and(cx, reader, self.read_limit, |cx, read| {
-                self.pass_on(cx, read, writer, moved, &mut may_continue_after)
+            let read = read_and(cx, reader, self.read_limit, |cx, read| {
+                let written = self.pass_on(cx, read, writer, moved, &mut may_continue_after);
+                Poll::Ready(Ok(written))
             });
 
-            // This is the same stop between two frames as above.
-            if !ready!(goes_on)? && self.is_empty() {
-                return Poll::Pending;
+            match read {
+                Poll::Ready(Ok(written)) => {
+                    // This is the same stop between two frames as above.
+                    let goes_on = ready!(written).map_err(Failure::Write)?;
+                    if !goes_on && self.is_empty() {
+                        return Poll::Pending;
+                    }
+                }
+                _ if self.source == Source::Failed => self.read_ended = true,
+                // Many programs end TLS with a FIN alone. Only the carried protocol can tell
+                // whether their data is complete.
+                Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => {
+                    self.read_ended = true;
+                }
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(Failure::Read(error))),
+                Poll::Pending => return Poll::Pending,
             }
         }
 
@@ -316,6 +450,10 @@ impl Direction {
         may_continue_after: &mut impl FnMut(&[u8]) -> bool,
     ) -> Poll<io::Result<bool>> {
         self.read_ended = read.is_empty();
+        if self.discards {
+            return Poll::Ready(Ok(true));
+        }
+
         self.last_read = read.len();
         self.total += read.len() as u64;
         *moved |= !read.is_empty();
@@ -334,6 +472,14 @@ impl Direction {
     }
 }
 
+/// Closes the writing half. A peer that has already left does not need the `close_notify` of TLS.
+fn shut_down(cx: &mut Context<'_>, writer: &mut (impl AsyncWrite + Unpin)) -> Poll<io::Result<()>> {
+    match ready!(Pin::new(writer).poll_shutdown(cx)) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Poll::Ready(Ok(())),
+        result => Poll::Ready(result),
+    }
+}
+
 /// Writes at least one byte.
 fn write(
     cx: &mut Context<'_>,
@@ -341,7 +487,7 @@ fn write(
     bytes: &[u8],
 ) -> Poll<io::Result<usize>> {
     match ready!(Pin::new(writer).poll_write(cx, bytes))? {
-        0 => Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+        0 => Poll::Ready(Err(ErrorKind::WriteZero.into())),
         count => Poll::Ready(Ok(count)),
     }
 }

@@ -1,7 +1,7 @@
 //! The limits and the protocols at the client's side.
 
 mod conformance;
-mod fair_share;
+pub(crate) mod fair_share;
 mod front_proxies;
 mod hostile;
 pub(crate) mod http2;

@@ -9,7 +9,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use twinsite_api::{Client, ClientOptions, ClientTls, v1};
@@ -381,7 +380,7 @@ async fn connect(address: &str) -> PortState {
     let connecting = async {
         let mut last = io::Error::other("unknown host name");
         for address in addresses {
-            match TcpStream::connect(address).await {
+            match twinsite_connector::connect_half_open(address).await {
                 Ok(_) => return Ok(()),
                 Err(error) => last = error,
             }

@@ -6,10 +6,11 @@ const MAX: u32 = 30;
 fn apply(share: &Arc<FairShare>, key: ClientKey, max: u32) -> Option<SharePermit> {
     let applicant = Applicant {
         key,
+        service: Service::Web,
         is_proxy: false,
     };
     share
-        .take(max, || Some(key))
+        .take(max, Service::Web, || Some(key))
         .or_else(|| share.take_provisional(applicant, false, max, 4))
 }
 

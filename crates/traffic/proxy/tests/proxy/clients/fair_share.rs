@@ -5,7 +5,7 @@ use crate::fixture::{SOON, TestProxy, get, read_until, scripted, serve};
 use crate::streams::cleartext_http2;
 use http::Method;
 use std::net::SocketAddr;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use twinsite_model::spec::ProxySpec;
 use twinsite_test_support::until;
@@ -28,7 +28,7 @@ pub(crate) async fn send(host: u8, to: SocketAddr, text: &str) -> TcpStream {
     stream
 }
 
-pub(crate) async fn status(stream: &mut TcpStream) -> String {
+pub(crate) async fn status(stream: &mut (impl AsyncRead + Unpin)) -> String {
     String::from_utf8_lossy(&read_until(stream, b"\r\n").await[9..12]).into_owned()
 }
 

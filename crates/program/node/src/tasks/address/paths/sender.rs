@@ -7,10 +7,10 @@ use std::time::Duration;
 use twinsite_cluster_tasks::{
     PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSender, ProbeSize, ProbeTarget, Responder,
 };
-use twinsite_connector::Connector;
+use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_health::{
     IdentityPage, PathProbeError, probe_handshake, probe_handshake_from, probe_identity,
-    probe_padded, probe_port,
+    probe_padded,
 };
 use twinsite_model::dial::DialMap;
 
@@ -56,7 +56,16 @@ impl ProbeSender for KernelProbeSender {
     }
 
     fn connect(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<(), String>> {
-        probe_port(&self.connector, address, timeout).boxed()
+        // A TCP route would pass a complete connection on to its server.
+        async move {
+            let target = ConnectTarget::cleartext(address.to_string());
+            let probed = self
+                .connector
+                .connect(&target, Purpose::Probe, timeout)
+                .await;
+            probed.map(drop).map_err(|error| error.to_string())
+        }
+        .boxed()
     }
 
     fn probe_path(&self, target: ProbeTarget, size: ProbeSize) -> BoxFuture<'_, ProbeOutcome> {
