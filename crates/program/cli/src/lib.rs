@@ -8,6 +8,7 @@ mod files;
 mod format;
 pub mod local_cluster;
 pub mod output;
+mod privileges;
 mod progress;
 pub mod runtime;
 mod scenarios;

@@ -15,7 +15,8 @@ function reconnects({ rooms, tunnels, streams = 0, stranded_tunnels: stranded = 
   if (tunnels + streams === 0) return " No WebSocket is open.";
   const subject = (count) => ` ${counted(count, "connection")}${rooms > 0 ? ` in ${counted(rooms, "room")}` : ""}`;
   if (!keeps_connections) return `${subject(tunnels + streams)} will reconnect.`;
-  const calls = stranded > 0 ? ` ${stranded} will reconnect, because their media may not follow.` : moves_media && rooms > 0 ? " Calls pause for 1 to 5 s." : "";
+  const media = moves_media && rooms > 0 ? "their media may not follow, or " : "";
+  const calls = stranded > 0 ? ` ${stranded} will reconnect, because ${media}their clients run on the owner's host.` : moves_media && rooms > 0 ? " Calls pause for 1 to 5 s." : "";
   return `${subject(tunnels + streams - stranded)} will stay open.${calls}`;
 }
 

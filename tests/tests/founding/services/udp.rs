@@ -85,7 +85,7 @@ fn one_host_serves_after_a_kill_a_freeze_a_cut_and_a_failing_check() {
         let roles = file("roles", host);
         let section = format!(
             "[program]\n\
-             check = 'test ! -e {}'\n\
+             check = \"sh -c 'test ! -e {}.$TWINSITE_ROLE'\"\n\
              on_change = \"sh -c 'echo $TWINSITE_ADDRESS $TWINSITE_ROLE $TWINSITE_TOKEN >> \
              {}'\"\n",
             broken.display(),
@@ -145,7 +145,7 @@ fn one_host_serves_after_a_kill_a_freeze_a_cut_and_a_failing_check() {
     sites.sh(ROUTER, "ip link set port0 master br0");
     repaired(GRA);
 
-    fs::write(file("broken", SBG), "").unwrap();
+    fs::write(file("broken", SBG).with_added_extension("owner"), "").unwrap();
     sites.wait("the alarm", |status| {
         has_alarm(status, "program-fails") || has_alarm(status, "node-degraded")
     });

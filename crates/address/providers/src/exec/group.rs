@@ -46,6 +46,7 @@ pub(super) async fn run(
     let mut command = Command::new(program);
     command
         .args(arguments)
+        .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());

@@ -54,7 +54,8 @@ pub struct Plan {
     pub streams: u32,
     /// Whether the owner would keep those tunnels and streams open instead.
     pub keeps_connections: bool,
-    /// The tunnels that would reconnect all the same, because their forwarded media cannot follow.
+    /// The tunnels that would reconnect all the same: their forwarded media cannot follow, or their
+    /// client is on the owner's host.
     pub stranded_tunnels: u32,
     /// The nodes at which kept connections have failed. The move would try to keep them, without a
     /// promise.

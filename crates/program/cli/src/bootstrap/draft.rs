@@ -1,6 +1,6 @@
 //! Generates a readable initial specification from the options of `init`.
 
-use super::service::{ServiceKind, write_turn};
+use super::service::{ServiceKind, tcp_upstreams, write_turn};
 use std::fmt::{Display, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -9,6 +9,9 @@ use twinsite_model::{ClusterName, InterfaceName, Profile, SiteName};
 
 /// Default ports: peer traffic, the operator API, and the proxy on the node's own address.
 const PORTS: [(&str, u16); 3] = [("peer", 7_100), ("api", 7_101), ("http", 8_080)];
+
+/// Port at which a cluster without HTTP verifies its addresses. The service may need 80 and 8080.
+const SPARE_HTTP_PORT: u16 = 7_180;
 
 /// A site with a list of values: `gra=10.1.0.1,10.1.0.2`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,8 +106,12 @@ pub(crate) enum DraftError {
          site's public address, or --service web if the service has no media"
     )]
     NothingAnnounced(SiteName),
-    #[error("--announce: a plain web service announces no address; omit the option")]
+    #[error("--announce: a service without media announces no address; omit the option")]
     NeedlessAnnouncement,
+    #[error("--service tcp: the service has no HTTP and no rooms; omit --https and --redis")]
+    NeedlessHttp,
+    #[error("--service tcp: the clients have no address; add --floating-ip IP")]
+    NoFloatingIp,
     #[error("--acme-directory: write `staging`, or a URL like https://acme.example.org/directory")]
     AcmeDirectory,
     /// The floating IP has no interface.
@@ -171,11 +178,21 @@ impl SpecDraft {
             site: site.clone(),
         };
 
+        let is_tcp = self.service == ServiceKind::Tcp;
+        if is_tcp && self.floating.is_none() {
+            return Err(DraftError::NoFloatingIp);
+        }
+        if is_tcp && (!self.https.is_empty() || self.redis.is_some()) {
+            return Err(DraftError::NeedlessHttp);
+        }
+
         for group in &self.instances {
-            if !exists(&group.site) {
+            let is_at_witness = self.witness.iter().any(|it| it.site == group.site);
+            let is_known = exists(&group.site) || (is_at_witness && !self.service.has_meetings());
+            if !is_known {
                 return Err(unknown("instance", &group.site));
             }
-            if self.service != ServiceKind::Web
+            if self.service.has_meetings()
                 && !self
                     .announced
                     .iter()
@@ -188,7 +205,7 @@ impl SpecDraft {
         if let Some(group) = self.announced.iter().find(|group| !exists(&group.site)) {
             return Err(unknown("announce", &group.site));
         }
-        if self.service == ServiceKind::Web && !self.announced.is_empty() {
+        if !self.service.has_meetings() && !self.announced.is_empty() {
             return Err(DraftError::NeedlessAnnouncement);
         }
 
@@ -333,6 +350,10 @@ impl SpecDraft {
                     let at = SocketAddr::new(*host, port);
                     match key {
                         "http" if is_witness => {}
+                        "http" if self.service == ServiceKind::Tcp => {
+                            let spare = SocketAddr::new(*host, SPARE_HTTP_PORT);
+                            writeln!(text, "http = [\"{spare}\"]")?;
+                        }
                         "http" => writeln!(text, "http = [\"{at}\"]")?,
                         _ => writeln!(text, "{key} = \"{at}\"")?,
                     }
@@ -368,7 +389,7 @@ impl SpecDraft {
 
         match &self.redis {
             Some(url) => write!(text, "\n[sessions]\nstore = \"redis\"\nurl = \"{url}\"\n"),
-            None if self.service == ServiceKind::Web => Ok(()),
+            None if !self.service.has_meetings() => Ok(()),
             None => write!(text, "\n[sessions]\nstore = \"embedded\"\n"),
         }
     }
@@ -381,7 +402,11 @@ impl SpecDraft {
             ..
         } = floating;
         let interface = interface.as_ref().map_or(LOOPBACK, InterfaceName::as_str);
-        let ports = if self.https.is_empty() {
+        let ports = if self.service == ServiceKind::Tcp {
+            let mut ports = vec![SPARE_HTTP_PORT];
+            ports.extend(tcp_upstreams(&self.instances).keys());
+            &format!("ports = {ports:?}      # all nodes verify the address at the first port")
+        } else if self.https.is_empty() {
             "ports = [80]"
         } else {
             "ports = [80, 443]\ntls_ports = [443]"
@@ -707,6 +732,36 @@ mod tests {
         for wrong in ["gra", "gra=", "gra=10.1.0", "Gra=10.1.0.1", "gra=10.1.0.1,"] {
             assert!(wrong.parse::<SiteValues<IpAddr>>().is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_tcp_service_gets_one_route_for_each_port() {
+        let mut tcp = SpecDraft {
+            service: ServiceKind::Tcp,
+            instances: vec![
+                group("gra=10.1.0.1:8080,10.1.0.1:80"),
+                group("sbg=10.2.0.1:80"),
+            ],
+            announced: Vec::new(),
+            ..draft()
+        };
+        assert_eq!(tcp.to_toml(), Err(DraftError::NeedlessHttp));
+
+        tcp.redis = None;
+        let spec = spec::from_toml(&tcp.to_toml().unwrap()).unwrap();
+        let routes = spec
+            .tcp_routes
+            .iter()
+            .map(|it| (it.port, it.upstreams.len()));
+        assert_eq!(routes.collect::<Vec<_>>(), [(80, 2), (8_080, 1)]);
+        assert!(spec.routes.is_empty() && !spec.media.enabled);
+
+        tcp.instances.clear();
+        let spec = spec::from_toml(&tcp.to_toml().unwrap()).unwrap();
+        assert_eq!(spec.floating_ips[0].ports, [SPARE_HTTP_PORT]);
+
+        tcp.floating = None;
+        assert_eq!(tcp.to_toml(), Err(DraftError::NoFloatingIp));
     }
 
     #[test]

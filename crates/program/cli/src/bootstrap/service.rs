@@ -2,6 +2,7 @@
 
 use super::draft::SiteValues;
 use clap::ValueEnum;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
 
@@ -17,6 +18,9 @@ pub enum ServiceKind {
     Edumeet4,
     /// Any HTTP or WebSocket service
     Web,
+    /// No HTTP: each port of the instances gets a TCP route; without instances, only the address
+    /// moves
+    Tcp,
 }
 
 /// A component of edumeet 4 beside the room server.
@@ -59,6 +63,11 @@ impl ServiceKind {
         self == Self::Edumeet3
     }
 
+    /// Whether the service has rooms and media.
+    pub(super) const fn has_meetings(self) -> bool {
+        matches!(self, Self::Edumeet3 | Self::Edumeet4)
+    }
+
     /// Writes the `[[upstream]]` entries.
     pub(super) fn write_upstreams(
         self,
@@ -87,6 +96,7 @@ impl ServiceKind {
             match self {
                 Self::Edumeet3 => write("meet", site, &site.members, "")?,
                 Self::Web => write("web", site, &site.members, "")?,
+                Self::Tcp => write("tcp", site, &site.members, "protocol = \"tcp\"\n")?,
                 Self::Edumeet4 => {
                     write("room", site, &site.members, "")?;
                     for component in &COMPONENTS {
@@ -108,6 +118,7 @@ impl ServiceKind {
         match self {
             Self::Edumeet3 => return EDUMEET_3.to_owned(),
             Self::Web => return WEB.to_owned(),
+            Self::Tcp => return tcp_routes(sites),
             Self::Edumeet4 => {}
         }
 
@@ -136,6 +147,31 @@ impl ServiceKind {
             text.replace(&format!("%{kind}%"), &list(kind))
         })
     }
+}
+
+/// Returns the names of the instances of a TCP service, by their port.
+pub(super) fn tcp_upstreams(sites: &[SiteValues<SocketAddr>]) -> BTreeMap<u16, Vec<String>> {
+    let mut by_port = BTreeMap::<_, Vec<_>>::new();
+    for site in sites {
+        for (name, address) in upstream_names("tcp", site, site.members.len()).zip(&site.members) {
+            by_port.entry(address.port()).or_default().push(name);
+        }
+    }
+    by_port
+}
+
+fn tcp_routes(sites: &[SiteValues<SocketAddr>]) -> String {
+    let mut text = String::new();
+    for (port, names) in tcp_upstreams(sites) {
+        text.push_str(&format!(
+            "\n\
+             [[tcp_route]]\n\
+             name = \"tcp-{port}\"\n\
+             port = {port}\n\
+             upstreams = {names:?}{TCP_CHOICES}"
+        ));
+    }
+    text + "\n[media]\nenabled = false\n"
 }
 
 /// Writes a TCP route at port 443, for a TURN server on each host that has an instance.
@@ -201,6 +237,12 @@ fn on_each_host(site: &SiteValues<SocketAddr>, port: u16) -> Vec<SocketAddr> {
     }
     addresses
 }
+
+const TCP_CHOICES: &str = r#"
+# client_ips = ["10.0.0.0/8"]   # without it, anyone may connect, and the servers see a node's address
+# all_sites = true              # balance over all servers, not only those at the owner's site
+# primary_only = true           # for a database: use one server at a time
+"#;
 
 const WEB: &str = r#"
 # A cookie keeps each client with one upstream, also through a move or a change of its address.

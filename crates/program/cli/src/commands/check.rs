@@ -6,7 +6,9 @@ mod host;
 mod hosts;
 mod margins;
 mod network;
+mod program;
 mod redis;
+mod sandbox;
 mod user;
 
 use super::arguments::CheckArguments;
@@ -71,6 +73,10 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
 
     found.add(host::check_host(&loaded, path));
     found.add(files::check_files(&loaded));
+    let is_owner = owners.values().any(|owner| *owner == loaded.me.id);
+    found
+        .warnings
+        .extend(program::warnings(&loaded, path, is_owner));
     found.add(check_providers(&loaded)?);
     found.add(crate::runtime::runtime()?.block_on(redis::check_redis(&loaded, arguments.network)));
 

@@ -9,5 +9,6 @@ pub(crate) mod redis_arguments;
 pub(crate) mod sessions;
 pub(crate) mod sessions_arguments;
 mod sessions_move;
+mod tcp_servers;
 pub(crate) mod upstreams;
 pub(crate) mod whole_sites;

@@ -60,6 +60,8 @@ pub(crate) async fn run(
     command
         .args(arguments)
         .envs(variables.iter().cloned())
+        // systemd's own tools would report to the node's unit, which logs a warning each time.
+        .env_remove("NOTIFY_SOCKET")
         .process_group(0);
     command
         .stdin(Stdio::null())

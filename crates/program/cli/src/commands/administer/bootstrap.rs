@@ -40,6 +40,8 @@ const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
     --provider ovh --server gra=ns3000001.ip-203-0-113.eu --server sbg=ns3000002.ip-203-0-113.eu
   twinsite init --cluster shop --service web --site a=10.1.0.1 --site b=10.2.0.1 --witness c=10.3.0.1 \\
     --instance a=10.1.0.1:3000 --instance b=10.2.0.1:3000 --floating-ip 203.0.113.10 --interface eth0
+  twinsite init --cluster db --service tcp --site a=10.1.0.1 --site b=10.1.0.2 --witness c=10.1.0.3 \\
+    --instance a=10.1.0.1:5432 --instance b=10.1.0.2:5432 --floating-ip 10.1.0.10 --interface eth0
   twinsite init --spec meet/cluster.toml             after editing the file
 
 Run it on the operator's machine, and protect the folder: its CA key can grant cluster membership. Running
@@ -103,7 +105,12 @@ pub struct InitArguments {
     #[arg(long, value_name = "URL", requires = "https")]
     pub acme_directory: Option<String>,
     /// Service that the routes and probes are written for
-    #[arg(long, value_enum, default_value_t, requires = "instances")]
+    #[arg(
+        long,
+        value_enum,
+        default_value_t,
+        requires_ifs = [("edumeet-3", "instances"), ("edumeet-4", "instances"), ("web", "instances")]
+    )]
     pub service: ServiceKind,
     /// Redis that stores room placement [default: the cluster's replicated state]
     #[arg(long, value_name = "URL")]
@@ -249,6 +256,12 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
 
     for warning in validate::warnings(&spec) {
         output::line(&format!("warning: {warning}"))?;
+    }
+    if arguments.service == ServiceKind::Tcp && !spec.tcp_routes.is_empty() {
+        output::line(
+            "warning: anyone who reaches the floating IP reaches the servers, which see a node's \
+             address; set `client_ips` at each [[tcp_route]] that is not public",
+        )?;
     }
     print_next_steps(&file, &spec, &founded)?;
     Ok(Exit::Done)

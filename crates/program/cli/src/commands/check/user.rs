@@ -13,7 +13,7 @@ const UNITS: [&str; 4] = [
     "/usr/lib/systemd/system",
     "/lib/systemd/system",
 ];
-const UNIT: &str = "twinsite-node.service";
+pub(super) const UNIT: &str = "twinsite-node.service";
 
 /// A user of this host.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,5 +1,6 @@
 //! `twinsite apply`: shows the changes in a specification file, then commits them.
 
+use super::port_warnings::port_warnings;
 use super::reverted::{self, RevertedChange, SpecHistoryEntry};
 use super::spec_arguments::ApplyArguments;
 use super::trial::{self, TrialRequest};
@@ -122,6 +123,7 @@ pub(crate) async fn propose_spec(
         .iter()
         .map(ToString::to_string)
         .collect();
+    let of_ports = port_warnings(client, &former, wanted, json_of(wanted)).await;
 
     if dry_run {
         let checked = client.check_spec(&json_of(wanted), proposed.force).await?;
@@ -138,6 +140,7 @@ pub(crate) async fn propose_spec(
             )
         };
 
+        warnings.extend(of_ports);
         warnings.extend(trial_warning);
         return preview(
             arguments,
@@ -161,6 +164,7 @@ pub(crate) async fn propose_spec(
     } else {
         checked.warnings
     };
+    warnings.extend(of_ports);
     warnings.extend(trial_warning);
 
     let breaks_route = !checked.broken_routes.is_empty() && proposed.trial.is_none();

@@ -1,7 +1,8 @@
 //! `switchover`, `failover` and `abort`: plans, starts, follows and aborts manual moves.
 
+use super::tcp_servers::TcpServer;
 use crate::commands::arguments::{AbortArguments, MoveArguments};
-use crate::commands::connect::connect;
+use crate::commands::connect::{connect, stored_spec};
 use crate::commands::inspect::events::{operation_json, operation_text};
 use crate::commands::inspect::explain::rule_json;
 use crate::commands::outcome::done;
@@ -55,7 +56,13 @@ pub(crate) async fn run(
     };
     let begun = client.move_ip(kind, wanted).await?;
     if let Some(plan) = &begun.plan {
-        return show_plan(plan, arguments.client.json, close);
+        let state = client.state().await?.state.unwrap_or_default();
+        // An older program may be unable to read the specification, and still shows the plan.
+        let mut primaries = stored_spec(&state.spec_json)
+            .map(|spec| TcpServer::all(&spec, &state.upstreams))
+            .unwrap_or_default();
+        primaries.retain(|server| server.is_primary);
+        return show_plan(plan, &primaries, arguments.client.json, close);
     }
 
     let MoveReceipt {
@@ -174,7 +181,12 @@ pub(super) async fn ended(
     }
 }
 
-fn show_plan(plan: &v1::Plan, json: bool, close: bool) -> Result<Exit, CliError> {
+fn show_plan(
+    plan: &v1::Plan,
+    primaries: &[TcpServer],
+    json: bool,
+    close: bool,
+) -> Result<Exit, CliError> {
     let refused = !plan.refusal.is_empty();
     if json {
         output::json(&json!({
@@ -199,6 +211,7 @@ fn show_plan(plan: &v1::Plan, json: bool, close: bool) -> Result<Exit, CliError>
             "failed_relays": plan.failed_relays,
             "moves_media": plan.moves_media,
             "carried_connections": plan.carried_connections,
+            "primaries": primaries.iter().map(TcpServer::json).collect::<Vec<_>>(),
         }))?;
     } else {
         output::line(&plan_text(plan))?;
@@ -210,6 +223,9 @@ fn show_plan(plan: &v1::Plan, json: bool, close: bool) -> Result<Exit, CliError>
             output::line(&format!(
                 "  close     up to {count} of those kept connections would reconnect too"
             ))?;
+        }
+        for primary in primaries {
+            output::line(&format!("  primary   {primary}"))?;
         }
     }
     Ok(if refused { Exit::Refused } else { Exit::Done })
@@ -300,6 +316,7 @@ fn effects_on_people(plan: &v1::Plan, rooms: u32, connections: u32) -> Vec<Strin
 
     let mut lines = Vec::new();
     let stranded = plan.stranded_tunnels;
+    let moves_calls = rooms > 0 && plan.moves_media;
 
     if plan.keeps_connections {
         let kept = connections.saturating_sub(stranded);
@@ -308,12 +325,20 @@ fn effects_on_people(plan: &v1::Plan, rooms: u32, connections: u32) -> Vec<Strin
             "  people    {kept} connections{places} would stay open; {owner} carries them until \
              they end"
         ));
-        if stranded > 0 {
+        if stranded > 0 && moves_calls {
             lines.push(format!(
                 "  people    {stranded} connections would reconnect, because their media may \
                  not follow, as with Firefox"
             ));
-        } else if rooms > 0 && plan.moves_media {
+            lines.push(format!(
+                "            that number includes any clients on the host of {owner}"
+            ));
+        } else if stranded > 0 {
+            lines.push(format!(
+                "  people    {stranded} connections would reconnect, because their clients run on \
+                 the host of {owner}"
+            ));
+        } else if moves_calls {
             lines.push(FORWARDED_CALL_EFFECT.to_owned());
         }
     } else if plan.failed_relays.is_empty() {
@@ -331,9 +356,32 @@ fn effects_on_people(plan: &v1::Plan, rooms: u32, connections: u32) -> Vec<Strin
         );
     }
 
-    let reconnects_calls = rooms > 0 && (stranded > 0 || !plan.keeps_connections);
+    let reconnects_calls = if plan.keeps_connections {
+        moves_calls && stranded > 0
+    } else {
+        rooms > 0
+    };
     if reconnects_calls {
         lines.extend(CALL_EFFECTS.iter().map(ToString::to_string));
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_promises_no_connection_of_a_local_client() {
+        let plan = v1::Plan {
+            from_name: "gra-1".to_owned(),
+            keeps_connections: true,
+            stranded_tunnels: 4,
+            ..v1::Plan::default()
+        };
+        let lines = effects_on_people(&plan, 2, 10);
+        assert_eq!(lines.len(), 2, "no call is interrupted: {lines:?}");
+        assert!(lines[0].contains("6 connections in 2 rooms would stay open"));
+        assert!(lines[1].contains("4 connections would reconnect, because their clients run on"));
+    }
 }

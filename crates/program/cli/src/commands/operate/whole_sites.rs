@@ -3,6 +3,7 @@
 
 use super::sessions::set_drains;
 use super::sessions_arguments::SessionsMoveArguments;
+use super::tcp_servers::TcpServer;
 use super::{moves, sessions_move};
 use crate::commands::arguments::SwitchoverArguments;
 use crate::commands::connect::connect;
@@ -43,8 +44,10 @@ pub(crate) async fn run(arguments: &SwitchoverArguments) -> Result<Exit, CliErro
     };
 
     let last_line = if let Some(to) = &arguments.common.to {
-        steps.empty(serving_site(&spec, to)?).await?;
-        format!("only {to} serves; `twinsite switchover --return` undoes that")
+        let to = serving_site(&spec, to)?;
+        steps.empty(to).await?;
+        let result = steps.report_tcp_servers(to).await?;
+        format!("{result}; `twinsite switchover --return` undoes that")
     } else {
         steps.restore().await?;
         "every site serves again".to_owned()
@@ -163,6 +166,28 @@ impl Steps<'_> {
         }
 
         Ok(())
+    }
+
+    /// Notes the servers of TCP routes at the emptied sites. Returns a summary of what serves.
+    async fn report_tcp_servers(&mut self, to: &SiteName) -> Result<String, CliError> {
+        let upstreams = state(&self.client).await?.upstreams;
+        let servers = TcpServer::left_behind(self.spec, &upstreams, to);
+        if servers.is_empty() {
+            return Ok(format!("only {to} serves"));
+        }
+
+        for server in &servers {
+            let remedy = if server.is_primary {
+                "; change the primary before you stop that site"
+            } else {
+                ""
+            };
+            self.note(
+                &format!("{server}{remedy}"),
+                json!({ "stays": server.json() }),
+            )?;
+        }
+        Ok(format!("{to} serves, but still uses the TCP servers above"))
     }
 
     async fn restore(&mut self) -> Result<(), CliError> {

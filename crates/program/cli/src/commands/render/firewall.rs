@@ -46,6 +46,9 @@ pub(super) fn render(known: &RenderInput, host: &Host<'_>) -> Result<Fragment, C
     for line in open {
         let _ = writeln!(text, "#   {line}"); // writing to a string cannot fail
     }
+    for line in left_open(known, host, &closed) {
+        let _ = writeln!(text, "# Left open: {line}");
+    }
     text.push_str(
         "table inet twinsite_host\ndelete table inet twinsite_host\ntable inet twinsite_host {\n",
     );
@@ -66,6 +69,15 @@ pub(super) fn render(known: &RenderInput, host: &Host<'_>) -> Result<Fragment, C
         "  chain input {\n    type filter hook input priority filter; policy accept;\n    iif \
          lo accept\n",
     );
+
+    for address in client_addresses(known, host) {
+        let (ip, port) = (address.ip(), address.port());
+        let family = if ip.is_ipv4() { "ip" } else { "ip6" };
+        if closed.iter().any(|closed| closed.port == port) {
+            text.push_str("    # Clients use this address, whose port is restricted elsewhere.\n");
+            let _ = writeln!(text, "    {family} daddr {ip} tcp dport {port} accept");
+        }
+    }
 
     for RestrictedPort {
         port,
@@ -88,6 +100,78 @@ pub(super) fn render(known: &RenderInput, host: &Host<'_>) -> Result<Fragment, C
     }
     text.push_str("  }\n}\n");
     Ok(Fragment { path, text })
+}
+
+/// Returns the addresses at which the proxy on this host may serve clients.
+fn client_addresses(known: &RenderInput, host: &Host<'_>) -> BTreeSet<SocketAddr> {
+    let mut addresses = BTreeSet::new();
+    for ip in &known.spec.floating_ips {
+        addresses.extend(
+            ip.ports
+                .iter()
+                .map(|port| SocketAddr::new(ip.address, *port)),
+        );
+    }
+    if let Host::Node(node) = host {
+        addresses.extend(node.http.iter().chain(&node.https));
+    }
+    addresses
+}
+
+/// Returns a line for each port of the cluster that this host may have, and the rules leave open.
+fn left_open(known: &RenderInput, host: &Host<'_>, closed: &[RestrictedPort]) -> Vec<String> {
+    let mut lines = Vec::new();
+    let site = match host {
+        Host::Node(node) => &node.site,
+        Host::Upstream(upstream) => &upstream.site,
+    };
+
+    if let Host::Node(node) = host {
+        lines.push(format!(
+            "{}, the API, which requires a certificate.",
+            node.api
+        ));
+        if known.local_name().ok() != Some(node.name.as_str()) {
+            lines
+                .push("any port for metrics. Name this host's node.toml with --config.".to_owned());
+        }
+
+        let routes = known.spec.tcp_routes.iter().filter(|_| node.kind.serves());
+        lines.extend(routes.map(|route| {
+            format!(
+                "port {} of the TCP route `{}`. Only its `client_ips` restrict the clients.",
+                route.port, route.name
+            )
+        }));
+    }
+
+    // The specification does not have all names and addresses of a host.
+    for upstream in known.spec.upstreams.iter().filter(|it| it.site == *site) {
+        let is_open = |port| closed.iter().all(|closed| closed.port != port);
+        if !port_of(upstream).is_some_and(is_open) {
+            continue;
+        }
+
+        let advice = if trusts_senders(upstream) {
+            "Restrict that port, because the server trusts the client details from any sender."
+        } else {
+            "The server may have clients of its own, such as replicas."
+        };
+        let UpstreamSpec { name, address, .. } = upstream;
+        lines.push(format!(
+            "{address} of `{name}`, if it runs on this host. {advice}"
+        ));
+    }
+    lines
+}
+
+fn port_of(upstream: &UpstreamSpec) -> Option<u16> {
+    upstream.address.rsplit_once(':')?.1.parse().ok()
+}
+
+/// Whether an upstream reads the client's address from forwarded headers or a PROXY header.
+fn trusts_senders(upstream: &UpstreamSpec) -> bool {
+    !upstream.is_tcp() || upstream.proxy_protocol.is_some()
 }
 
 fn addresses(known: &RenderInput) -> BTreeSet<IpAddr> {
@@ -141,10 +225,15 @@ fn of_node(known: &RenderInput, node: &NodeSpec) -> Vec<RestrictedPort> {
         });
 
     let is_here = |upstream: &&UpstreamSpec| {
+        let mut own = node
+            .http
+            .iter()
+            .chain(&node.https)
+            .chain([&node.peer, &node.api]);
         upstream
             .address
             .parse()
-            .is_ok_and(|address: SocketAddr| address.ip() == node.peer.ip())
+            .is_ok_and(|address: SocketAddr| own.any(|own| own.ip() == address.ip()))
     };
     let upstreams = known
         .spec
@@ -153,18 +242,10 @@ fn of_node(known: &RenderInput, node: &NodeSpec) -> Vec<RestrictedPort> {
         .filter(is_here)
         .flat_map(of_upstream);
 
-    // Clients may use the same port number at a floating IP.
-    let is_public = |port| {
-        known
-            .spec
-            .floating_ips
-            .iter()
-            .any(|ip| ip.ports.contains(&port))
-    };
     std::iter::once(peer)
         .chain(metrics)
         .chain(redis)
-        .chain(upstreams.filter(|it| !is_public(it.port)))
+        .chain(upstreams)
         .collect()
 }
 
@@ -201,19 +282,8 @@ fn open_at_node(known: &RenderInput, node: &NodeSpec) -> Result<Vec<String>, Cli
 }
 
 fn of_upstream(upstream: &UpstreamSpec) -> Vec<RestrictedPort> {
-    let port = upstream
-        .address
-        .rsplit_once(':')
-        .and_then(|(_, port)| port.parse().ok());
     let why = "An upstream trusts the client details in forwarded headers from any sender.";
-
-    // A TCP server has clients of its own, such as its replicas. Only a PROXY header must be
-    // protected.
-    let port = if !upstream.is_tcp() || upstream.proxy_protocol.is_some() {
-        port
-    } else {
-        None
-    };
+    let port = port_of(upstream).filter(|_| trusts_senders(upstream));
     port.map(|port| RestrictedPort {
         port,
         why,
@@ -231,10 +301,7 @@ fn open_at_upstream(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Vec<
             ports.all()
         )
     });
-    let port = upstream
-        .address
-        .rsplit_once(':')
-        .and_then(|(_, port)| port.parse::<u16>().ok());
+    let port = port_of(upstream);
 
     let probed = known
         .spec

@@ -2,6 +2,8 @@
 //! instance gets a unit that starts it with its announced address.
 
 use super::input::{Fragment, Host, RenderInput};
+use crate::privileges::{Privileges, UNIT_VERBS};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use twinsite_model::spec::UpstreamSpec;
@@ -84,7 +86,21 @@ fn of_node(known: &RenderInput) -> Vec<Fragment> {
         unit("twinsite-node.service", here(NODE)),
     ];
     files.extend(settings(known));
+    files.extend(
+        program_units(known)
+            .iter()
+            .map(|unit| permission(unit, &UNIT_VERBS)),
+    );
     files
+}
+
+/// Returns the units that the commands of `[program]` control.
+fn program_units(known: &RenderInput) -> BTreeSet<String> {
+    let program = known.node.iter().flat_map(|node| &node.program);
+    let commands = program.flat_map(|program| program.check.iter().chain(&program.on_change));
+    commands
+        .flat_map(|command| Privileges::of(command).units)
+        .collect()
 }
 
 /// Returns the kernel settings for media forwarding, if it is enabled.
@@ -152,21 +168,21 @@ fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
         .into_iter()
         .any(|instance| instance.upstream == *name && instance.restart.is_some())
     {
-        files.push(permission(&service));
+        files.push(permission(&service, &["restart"]));
     }
     files
 }
 
-/// Returns a polkit rule for restarting the service, because the node's own user may not restart
-/// any unit.
-fn permission(service: &str) -> Fragment {
+/// Returns a polkit rule for these verbs of `systemctl`, because the node's own user may not
+/// control any unit.
+fn permission(service: &str, verbs: &[&str]) -> Fragment {
     let text = format!(
-        "// Lets the node restart {service}, and do nothing else with it.\n\
+        "// Lets the node control {service}, with the verbs below only.\n\
          polkit.addRule(function(action, subject) {{\n\
          \x20 if (action.id == \"org.freedesktop.systemd1.manage-units\" && subject.user == \
          \"twinsite\" &&\n\
-         \x20     action.lookup(\"unit\") == \"{service}\" && action.lookup(\"verb\") == \
-         \"restart\") {{\n\
+         \x20     action.lookup(\"unit\") == \"{service}\" &&\n\
+         \x20     {verbs:?}.indexOf(action.lookup(\"verb\")) >= 0) {{\n\
          \x20   return polkit.Result.YES;\n\
          \x20 }}\n\
          }});\n"

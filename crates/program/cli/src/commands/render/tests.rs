@@ -221,3 +221,46 @@ fn a_firewall_closes_every_internal_port_of_its_host() {
         .collect();
     assert_eq!(ports, ["7100", "7102", "6380", "3443"], "{text}");
 }
+
+#[test]
+fn a_port_of_the_floating_ip_is_open_only_at_that_address() {
+    use twinsite_model::spec::{ProxyProtocol, UpstreamProtocol};
+
+    let mut known = known(true);
+    let host = known.spec.nodes[0].peer.ip();
+    known.spec.floating_ips[0].ports.push(25);
+    known.spec.upstreams[0].address = format!("{host}:25");
+    known.spec.upstreams[0].protocol = UpstreamProtocol::Tcp;
+    let rules = |known: &RenderInput, name| {
+        firewall::render(known, &known.host(name).unwrap())
+            .unwrap()
+            .text
+    };
+    let left_open = format!("# Left open: {host}:25 of `gra-meet-1`");
+    assert!(rules(&known, "gra-1").contains(&left_open));
+
+    known.spec.upstreams[0].proxy_protocol = Some(ProxyProtocol::V1);
+    let floating = known.spec.floating_ips[0].address;
+    for name in ["gra-1", "gra-meet-1"] {
+        let text = rules(&known, name);
+        let accepts = text.find(&format!("ip daddr {floating} tcp dport 25 accept"));
+        let drops = text.find("tcp dport 25 ip saddr != @nodes4 drop");
+        assert!(accepts.is_some() && accepts < drops, "{text}");
+        assert!(!text.contains(&left_open), "{text}");
+    }
+}
+
+#[test]
+fn only_the_units_that_a_program_controls_get_a_polkit_rule() {
+    let mut known = known(true);
+    let command = |text: &str| text.to_owned().try_into().ok();
+    known.node.as_mut().unwrap().program = Some(twinsite_node_config::config::ProgramConfig {
+        check: command("systemctl is-active ssh"),
+        on_change: command("systemctl restart coturn"),
+    });
+
+    let mut files = systemd::render(&known, &known.host("gra-1").unwrap());
+    files.retain(|file| file.path.starts_with("/etc/polkit-1"));
+    assert_eq!(files.len(), 1);
+    assert!(files[0].text.contains(r#"== "coturn.service""#));
+}

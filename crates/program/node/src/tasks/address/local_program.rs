@@ -94,7 +94,8 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
     let checking = async {
         let Some(check) = &config.check else { return };
         loop {
-            let result = command::run(check, &[], CHECK_TIMEOUT).await;
+            let is_owner = roles(&shared, false).values().any(|role| role.is_owner);
+            let result = command::run(check, &[role_variable(is_owner)], CHECK_TIMEOUT).await;
             checks.lock().record("check", result);
             sleep(REPEAT_DELAY).await;
         }
@@ -188,6 +189,11 @@ fn roles(shared: &NodeShared, is_starting: bool) -> Roles {
     roles.collect()
 }
 
+fn role_variable(is_owner: bool) -> (&'static str, String) {
+    let role = if is_owner { "owner" } else { "standby" };
+    ("TWINSITE_ROLE", role.to_owned())
+}
+
 async fn call(
     on_change: &CommandLine,
     (name, address): &NamedAddress,
@@ -197,10 +203,7 @@ async fn call(
     let variables = [
         ("TWINSITE_FLOATING_IP", name.to_string()),
         ("TWINSITE_ADDRESS", address.to_string()),
-        (
-            "TWINSITE_ROLE",
-            if role.is_owner { "owner" } else { "standby" }.to_owned(),
-        ),
+        role_variable(role.is_owner),
         (
             "TWINSITE_TOKEN",
             role.token

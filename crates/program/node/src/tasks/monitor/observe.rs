@@ -117,6 +117,7 @@ fn proxy_facts(host: &HostRelay, state: &State, has_program: bool) -> ProxyFacts
         .filter(|ip| state.is_entrance_draining(ip))
         .map(|ip| host.proxy.in_flight(ip).connections)
         .sum();
+    let without_media = u32::try_from(host.stranded_tunnels(|_| true).len()).unwrap_or(u32::MAX);
 
     ProxyFacts {
         rooms: host
@@ -127,7 +128,7 @@ fn proxy_facts(host: &HostRelay, state: &State, has_program: bool) -> ProxyFacts
             .collect(),
         tunnels: host.proxy.load().tunnels,
         streams: host.proxy.floating_requests(),
-        stranded_tunnels: u32::try_from(host.stranded_tunnels(|_| true).len()).unwrap_or(u32::MAX),
+        stranded_tunnels: without_media.saturating_add(host.proxy.local_tunnels()),
         carried: host.carried().saturating_add(at_draining_entrances),
         relays: host.is_enabled(),
         has_program,
