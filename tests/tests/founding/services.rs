@@ -3,6 +3,7 @@
 mod patroni;
 mod turn;
 mod udp;
+mod writers;
 
 use super::two_sites::TwoSites;
 use twinsite_model::ClusterSpec;

@@ -289,6 +289,15 @@ pub struct UpstreamState {
     /// Whether it is unhealthy in a route that uses only a primary. That is normal for a replica.
     #[prost(bool, tag = "16")]
     pub not_primary: bool,
+    /// The routes with `primary_only` for which the cluster has chosen this server.
+    #[prost(string, repeated, tag = "17")]
+    pub writer_of: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether it passes the probe of a route with `primary_only`, whose writer is another server.
+    #[prost(bool, tag = "18")]
+    pub claims_primary: bool,
+    /// Whether it is unhealthy while the same server is the primary of another route. That is normal for a probe that admits only replicas.
+    #[prost(bool, tag = "19")]
+    pub not_replica: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Drain {
@@ -865,7 +874,7 @@ pub struct Event {
     pub text: ::prost::alloc::string::String,
     #[prost(
         oneof = "event::Event",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64, 65, 66, 67, 68"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69"
     )]
     pub event: ::core::option::Option<event::Event>,
 }
@@ -961,7 +970,20 @@ pub mod event {
         /// A second entrance closed or opened.
         #[prost(message, tag = "68")]
         EntranceChanged(super::EntranceChanged),
+        /// A route with `primary_only` has a new writer.
+        #[prost(message, tag = "69")]
+        WriterChanged(super::WriterChanged),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriterChanged {
+    #[prost(string, tag = "1")]
+    pub route: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub upstream: ::prost::alloc::string::String,
+    /// False while the other servers lose their clients, and true once this server gets connections.
+    #[prost(bool, tag = "3")]
+    pub active: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EntranceChanged {
@@ -2639,7 +2661,7 @@ pub struct Plan {
     /// Running responses and uploads at the owner, such as event streams and downloads. They fare like the tunnels.
     #[prost(uint32, tag = "15")]
     pub streams: u32,
-    /// Tunnels that would reconnect although connections are kept, because their forwarded media cannot follow.
+    /// Tunnels that would reconnect although connections are kept: their forwarded media cannot follow, or their client is on the owner's host.
     #[prost(uint32, tag = "16")]
     pub stranded_tunnels: u32,
     /// The nodes at which kept connections have failed. The move would try again, but `keeps_connections` is false.

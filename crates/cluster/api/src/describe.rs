@@ -134,6 +134,16 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
             why,
         } => format!("{ip}: opens again: {}", one_line(why)),
         Event::EntranceChanged { ip, why, .. } => format!("{ip}: CLOSES: {}", one_line(why)),
+        Event::WriterChanged {
+            route,
+            upstream,
+            is_active: true,
+        } => format!("route {route}: {upstream} gets the clients"),
+        Event::WriterChanged {
+            route, upstream, ..
+        } => {
+            format!("route {route}: {upstream} is the new writer; other servers lose their clients")
+        }
         Event::TrialChanged(trial) => describe_trial(trial),
         Event::OutageRecorded(
             outage @ Outage {

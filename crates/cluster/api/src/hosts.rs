@@ -145,14 +145,15 @@ pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> V
         .filter_map(|UpstreamSpec { name, address, .. }| {
             let failure = failure(checks, |check| check.upstream_probes.get(name.as_str()))?;
 
-            // A replica responds, and says that it is not the primary.
+            // A server of a database responds, and says that it has the other role.
             let mut errors = checks
                 .iter()
                 .filter_map(|check| check.upstream_probes.get(name.as_str()));
             let has_responded = errors
                 .next()
                 .is_some_and(|error| released_text::is_negative_response(error));
-            if wanted.may_be_replica(name) && has_responded {
+            let mut same_server = wanted.upstreams.iter().filter(|it| it.address == *address);
+            if has_responded && same_server.any(|it| wanted.may_be_replica(&it.name)) {
                 return None;
             }
             Some(format!(

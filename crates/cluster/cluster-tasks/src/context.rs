@@ -17,6 +17,7 @@ use crate::peer::quorum::QuorumWatch;
 use crate::redis::LocalRedisStatus;
 use crate::runtime::NodeRuntime;
 use crate::supervise::Supervisor;
+use crate::writers::status::WriterStatus;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,6 +64,8 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     /// The token of the last announcement, for reports. This counter grows with each change of any
     /// address's owner, so it shows which changes the announcement reflects.
     pub(crate) announced_token: Arc<Mutex<Token>>,
+    /// The use of the writers of TCP routes, for reports.
+    pub(crate) writers: Mutex<WriterStatus>,
     /// The observations of the managed Redis, once their task exists.
     pub(crate) redis: OnceLock<LocalRedisStatus>,
     /// Whether the node stops for a reload, in which a new process replaces this one.
@@ -109,6 +112,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             routes: Routes::default(),
             announce_again: Arc::default(),
             announced_token: Arc::default(),
+            writers: Mutex::default(),
             redis: OnceLock::new(),
             is_reloading: Arc::default(),
             is_draining: AtomicBool::new(false),

@@ -21,6 +21,7 @@ mod single_node;
 mod supervise;
 mod timing;
 mod wiring;
+mod writers;
 
 pub use address::announcing::InstanceClient;
 pub use address::arrivals::{Arrival, Arrivals};
@@ -77,3 +78,5 @@ pub use runtime::{NodeRuntime, set_urgent_runtime, urgent_runtime};
 pub use supervise::{Supervisor, TaskFailure, TaskStatus, record_task_progress};
 pub use timing::timing;
 pub use wiring::TaskInputs;
+pub use writers::gate::RoleClaim;
+pub use writers::{WriterHost, follow_writers};

@@ -421,6 +421,10 @@ impl Controller {
         let changes = self.index.refresh(state);
         if let Some(leader_term) = &mut self.leader_term {
             leader_term.health_votes.count_again(changes.verdicts);
+            leader_term.health_votes.forget(&changes.replaced);
+            if changes.writers {
+                leader_term.routes.invalidate_all();
+            }
         }
 
         if !changes.spec {

@@ -12,7 +12,7 @@
 
 use crate::controller::{Controller, EvaluationScope};
 use crate::duties::leadership::TransferDecision;
-use crate::duties::{drills, format, longer_leases, pause, rooms};
+use crate::duties::{drills, format, longer_leases, pause, rooms, writers};
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
 use crate::evidence::{grade, site_health};
@@ -79,6 +79,7 @@ impl Controller {
                 pass.withdraw_addresses();
                 pass.choose_redis_primary();
                 pass.propose_verdicts();
+                pass.choose_writers();
             }
             EvaluationScope::Everything => {
                 for ip in &spec.floating_ips {
@@ -88,6 +89,7 @@ impl Controller {
                 pass.withdraw_addresses();
                 pass.choose_redis_primary();
                 pass.propose_verdicts();
+                pass.choose_writers();
                 pass.judge_entrances();
                 pass.maintain_state();
                 pass.update_alarms();
@@ -226,6 +228,18 @@ impl EvaluationPass<'_> {
         self.wake_at(next.wake);
         if !next.commands.is_empty() {
             self.propose(&Subject::Redis, next.commands);
+        }
+    }
+
+    /// Decides which server each route with `primary_only` uses.
+    fn choose_writers(&mut self) {
+        let Some(view) = self.view_unless_busy(&Subject::Writers) else {
+            return;
+        };
+
+        let commands = writers::commands(&view);
+        if !commands.is_empty() {
+            self.propose(&Subject::Writers, commands);
         }
     }
 

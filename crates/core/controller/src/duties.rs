@@ -10,3 +10,4 @@ pub(crate) mod pause;
 pub(crate) mod records;
 pub(crate) mod rooms;
 pub(crate) mod trials;
+pub(crate) mod writers;

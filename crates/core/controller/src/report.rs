@@ -64,6 +64,8 @@ pub struct NodeReport {
     pub version: String,
     /// Revision of the node's state, which shows whether it has caught up.
     pub applied: Revision,
+    /// A revision at which the host had connections of `primary_only` routes only at their writers.
+    pub writers_followed: Revision,
     /// Reason why the node cannot take an address now, such as a missing certificate or upstream
     /// pool; `None` if it can.
     pub not_ready: Option<String>,
@@ -362,6 +364,7 @@ impl NodeReport {
             format_max: Format::NEWEST,
             version: String::new(),
             applied: Revision(0),
+            writers_followed: Revision(0),
             not_ready: None,
             draining: false,
             store: StoreView::Embedded,

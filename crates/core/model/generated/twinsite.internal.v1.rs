@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 67, 68, 69"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -158,6 +158,12 @@ pub mod log_proposal {
         /// From format 18 on.
         #[prost(message, tag = "70")]
         ConfirmTrial(super::ConfirmTrial),
+        /// Since format 18. Chooses the writer of a TCP route.
+        #[prost(message, tag = "71")]
+        ChooseWriter(super::ChooseWriter),
+        /// Since format 18. Lets a chosen writer get connections.
+        #[prost(message, tag = "72")]
+        ActivateWriter(super::ActivateWriter),
         /// Since format 17. Makes a second entrance refuse its clients.
         #[prost(message, tag = "67")]
         CloseEntrance(super::CloseEntrance),
@@ -259,6 +265,26 @@ pub struct ForgetLongerLeases {
     /// The revision at which the specification last changed. The command has no effect at another.
     #[prost(uint64, tag = "1")]
     pub spec_changed: u64,
+}
+/// Chooses the one server of a route with `primary_only`. The other servers lose their clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChooseWriter {
+    /// The TCP route.
+    #[prost(string, tag = "1")]
+    pub route: ::prost::alloc::string::String,
+    /// The server's upstream.
+    #[prost(string, tag = "2")]
+    pub upstream: ::prost::alloc::string::String,
+}
+/// Lets a chosen writer get connections.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivateWriter {
+    /// The TCP route.
+    #[prost(string, tag = "1")]
+    pub route: ::prost::alloc::string::String,
+    /// The revision of the choice. The command has no effect on another choice.
+    #[prost(uint64, tag = "2")]
+    pub chosen: u64,
 }
 /// Ends a trial for an operator, and keeps its change.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -927,6 +953,25 @@ pub struct Snapshot {
     /// The ClusterSpec that the running trial would restore. From format 18 on.
     #[prost(message, optional, tag = "40")]
     pub spec_before_trial: ::core::option::Option<SpecJson>,
+    /// Since format 18. The writers, in the order of their routes' names.
+    #[prost(message, repeated, tag = "41")]
+    pub writers: ::prost::alloc::vec::Vec<SnapshotWriter>,
+}
+/// The one server of a route with `primary_only`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotWriter {
+    /// The TCP route.
+    #[prost(string, tag = "1")]
+    pub route: ::prost::alloc::string::String,
+    /// The server's upstream.
+    #[prost(string, tag = "2")]
+    pub upstream: ::prost::alloc::string::String,
+    /// The revision of the choice.
+    #[prost(uint64, tag = "3")]
+    pub chosen: u64,
+    /// Whether the server gets connections.
+    #[prost(bool, tag = "4")]
+    pub active: bool,
 }
 /// A trial of a specification.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -30,6 +30,7 @@ mod sessions;
 mod specification;
 mod trials;
 mod upstreams;
+mod writers;
 
 pub use drills::DrillBlock;
 pub use members::id_in_use;
@@ -211,6 +212,10 @@ impl State {
             }
             // A verdict is the agreed health of an upstream.
             Command::SetVerdicts { verdicts } => self.set_verdicts(now, verdicts),
+            Command::ChooseWriter { route, upstream } => {
+                self.choose_writer(revision, route, upstream)
+            }
+            Command::ActivateWriter { route, chosen } => Ok(self.activate_writer(route, *chosen)),
             // A draining upstream keeps its live rooms, and new rooms go elsewhere.
             Command::SetDrain {
                 upstream,

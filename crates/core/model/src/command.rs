@@ -15,7 +15,7 @@ use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
     DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId,
-    Revision, RoomKey, Token, UpstreamName,
+    Revision, RoomKey, RouteName, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
 use crate::redis::RedisCommand;
@@ -348,6 +348,17 @@ pub enum Command {
         /// The revision at which it began.
         trial: Revision,
     },
+    /// Chooses the one server of a route with `primary_only`. The others lose their clients.
+    ChooseWriter {
+        route: RouteName,
+        upstream: UpstreamName,
+    },
+    /// Lets a chosen writer get connections.
+    ActivateWriter {
+        route: RouteName,
+        /// The revision of the choice. The command has no effect on another choice.
+        chosen: Revision,
+    },
     /// Makes a second entrance refuse its clients.
     CloseEntrance {
         ip: FloatingIpName,
@@ -417,6 +428,8 @@ impl Command {
                 Format::ROUTE_OUTAGES
             }
             Self::ConfirmTrial { .. }
+            | Self::ChooseWriter { .. }
+            | Self::ActivateWriter { .. }
             | Self::CloseEntrance {
                 keeps_connections: true,
                 ..

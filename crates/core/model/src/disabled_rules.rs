@@ -158,11 +158,15 @@ pub enum DisabledRule {
     LastEntranceCloses,
     /// Forecast: counts every voter that reports, whatever its disk and its links.
     HeardVoterCounts,
+    /// Writers: a new writer gets connections before the nodes have left the former writer.
+    WriterNotWaitedFor,
+    /// Writers: a node without a quorum keeps its writer, although another server passes too.
+    WriterRivalIgnored,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 73] = [
+    pub const ALL: [Self; 75] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -236,6 +240,8 @@ impl DisabledRule {
         Self::IsolatedEntranceStaysOpen,
         Self::LastEntranceCloses,
         Self::HeardVoterCounts,
+        Self::WriterNotWaitedFor,
+        Self::WriterRivalIgnored,
     ];
 
     /// Number of lease rules at the start of [`Self::ALL`]. The tests of the controller cover them.

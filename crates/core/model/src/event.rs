@@ -12,7 +12,7 @@ use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
     DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RoomKey,
-    Token, UpstreamName,
+    RouteName, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
 use crate::redis::{RedisLoss, RedisMode};
@@ -38,6 +38,13 @@ pub enum Event {
         is_open: bool,
         /// The reason, in one line.
         why: String,
+    },
+    /// A route with `primary_only` has a new writer.
+    WriterChanged {
+        route: RouteName,
+        upstream: UpstreamName,
+        /// Whether the server gets connections. Before that, the other servers lose their clients.
+        is_active: bool,
     },
     /// A trial of a specification began or ended.
     TrialChanged(Trial),

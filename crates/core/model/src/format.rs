@@ -55,7 +55,9 @@ impl Format {
     pub const EXCLUSIONS: Self = Self(17);
     /// Adds the outages of single routes, and trials that need a confirmation. A trial outlasts
     /// later changes, and goes back to the last specification that was not on trial. A closed
-    /// entrance can keep its connections, and the node of a fixed entrance can be removed.
+    /// entrance can keep its connections, and the node of a fixed entrance can be removed. Adds the
+    /// writers of TCP routes, `all_sites`, `client_ips`, the probe timings of one upstream, and
+    /// upstreams at a witness site. The records of a TCP upstream follow its address.
     pub const ROUTE_OUTAGES: Self = Self(18);
     /// The newest format that this program reads and writes.
     pub const NEWEST: Self = Self::ROUTE_OUTAGES;

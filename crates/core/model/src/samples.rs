@@ -302,8 +302,8 @@ fn spec_with_meetings() -> ClusterSpec {
         path: Some("/up?full=1".to_owned()),
         host: Some("meet.example.org".to_owned()),
         port: Some(8_081),
-        protocol: None,
         status: vec![200, 401],
+        ..ProbeOverrides::default()
     };
     spec.routes[0].sticky = Some(Sticky::Websocket);
     spec.routes[0].room_path = Some("/socket.io/{room}".to_owned());

@@ -63,7 +63,7 @@ pub use routes::route::{
 pub use routes::template::{Part, Template, TemplateError, Variable};
 pub use server::{SERVER_NAME_LENGTH_MAX, ServerName, ServerNameError};
 pub use sessions::{SessionStoreKind, SessionsSpec};
-pub use tcp_route::{TcpRouteSpec, TlsMode};
+pub use tcp_route::{ServerChanges, TcpRouteSpec, TlsMode};
 pub use timing::TimingOverrides;
 pub use topology::{AnnounceMode, NodeKind, NodeSpec, SiteSpec};
 pub use upstream::{ProxyProtocol, UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec, unix_socket};
@@ -178,7 +178,9 @@ impl ClusterSpec {
     /// Each format includes all earlier ones. The checks therefore run from the newest format to
     /// the oldest, and the first match covers every other setting.
     pub(crate) fn required_format(&self) -> Format {
-        if self.is_of_format_17() {
+        if self.is_of_format_18() {
+            Format::ROUTE_OUTAGES
+        } else if self.is_of_format_17() {
             Format::EXCLUSIONS
         } else if !self.media.enabled {
             // Format 16 added services without media, that is, without audio and video.
@@ -225,6 +227,20 @@ impl ClusterSpec {
         } else {
             Format::FIRST
         }
+    }
+
+    /// Whether it uses a setting of [`Format::ROUTE_OUTAGES`].
+    fn is_of_format_18(&self) -> bool {
+        let is_newer = |upstream: &UpstreamSpec| {
+            let is_at_witness = self.site(&upstream.site).is_some_and(|site| site.witness);
+            is_at_witness || upstream.health.has_timings()
+        };
+        self.upstreams.iter().any(is_newer)
+            || self.routes.iter().any(|route| route.all_sites)
+            || self
+                .tcp_routes
+                .iter()
+                .any(|route| route.all_sites || !route.client_ips.is_empty())
     }
 
     /// Whether it uses a setting of [`Format::EXCLUSIONS`].

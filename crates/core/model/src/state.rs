@@ -20,6 +20,7 @@ pub mod shared_map;
 pub mod ticket_keys;
 pub mod trial;
 pub(crate) mod upstream_index;
+pub mod writer;
 
 use crate::acme::AcmeState;
 use crate::certificates::{CertificateSerial, Withdrawal};
@@ -28,7 +29,7 @@ use crate::drill::{DrillRecord, RunningDrill};
 use crate::format::Format;
 use crate::ids::{
     ClusterName, Epoch, FloatingIpName, Generation, Incarnation, NodeId, NodeName, OperationId,
-    ProviderCallId, Revision, RoomKey, SiteName, Token, UpstreamName,
+    ProviderCallId, Revision, RoomKey, RouteName, SiteName, Token, UpstreamName,
 };
 use crate::operation::{Operation, Outcome, Reason};
 use crate::redis::RedisState;
@@ -50,6 +51,7 @@ use std::time::Duration;
 use strum::IntoStaticStr;
 use ticket_keys::TicketKey;
 use upstream_index::UpstreamIndex;
+use writer::Writer;
 
 /// Number of finished operations that the state retains, unless [`HISTORY_PER_ADDRESS`] needs more.
 pub const HISTORY_MAX: usize = 64;
@@ -117,6 +119,8 @@ pub struct State {
     pub verdicts: SharedMap<UpstreamName, VerdictRecord>,
     /// Upstreams that an operator is draining.
     pub drains: SharedMap<UpstreamName, Drain>,
+    /// The chosen server of each route with `primary_only`.
+    pub writers: SharedMap<RouteName, Writer>,
     /// The owner and the running operation of each floating IP.
     pub floating_ips: SharedMap<FloatingIpName, FloatingIpState>,
     /// Changes of owner so far, over all floating IPs: the epoch of [`State::session_token`].
@@ -325,6 +329,7 @@ impl Default for State {
             retired_names: BTreeMap::new(),
             verdicts: SharedMap::new(),
             drains: SharedMap::new(),
+            writers: SharedMap::new(),
             floating_ips: SharedMap::new(),
             moves: Epoch(0),
             pause: None,
@@ -495,6 +500,40 @@ impl State {
                 .spec
                 .as_ref()
                 .is_some_and(|spec| spec.may_be_replica(upstream))
+    }
+
+    /// Whether an upstream is unhealthy while the same server is the writer of another route. That
+    /// is normal for a probe that admits only replicas.
+    pub fn is_not_replica(&self, upstream: &UpstreamName) -> bool {
+        let Some(spec) = &self.spec else {
+            return false;
+        };
+
+        let address = |name| spec.upstream(name).map(|it| &it.address);
+        let writers = self.writers.values().map(|writer| &writer.upstream);
+        let mut fit = writers.filter(|writer| self.verdict(writer) != Verdict::Unhealthy);
+        self.verdict(upstream) == Verdict::Unhealthy
+            && fit.any(|writer| address(writer) == address(upstream))
+    }
+
+    /// Whether an upstream is unhealthy only because its server has the other role in a database.
+    pub fn has_other_role(&self, upstream: &UpstreamName) -> bool {
+        self.is_not_primary(upstream) || self.is_not_replica(upstream)
+    }
+
+    /// Whether an upstream passes as the primary of a route whose writer is another server.
+    pub fn claims_primary(&self, upstream: &UpstreamName) -> bool {
+        let routes = self.spec.iter().flat_map(|spec| spec.primary_routes());
+        let mut writers = routes
+            .filter(|route| route.upstreams.contains(upstream))
+            .filter_map(|route| self.writer(&route.name));
+        matches!(self.verdict(upstream), Verdict::Healthy | Verdict::Draining)
+            && writers.any(|writer| writer != upstream)
+    }
+
+    /// Returns the chosen server of a route with `primary_only`.
+    pub fn writer(&self, route: &RouteName) -> Option<&UpstreamName> {
+        self.writers.get(route).map(|writer| &writer.upstream)
     }
 
     /// The upstreams of a site with a given verdict.

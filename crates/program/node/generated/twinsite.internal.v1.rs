@@ -100,6 +100,9 @@ pub struct ReportRequest {
     /// The recent round trips to the voters.
     #[prost(message, repeated, tag = "56")]
     pub round_trips: ::prost::alloc::vec::Vec<ReportedRoundTrip>,
+    /// A revision at which the host had connections of `primary_only` routes only at their writers.
+    #[prost(uint64, tag = "57")]
+    pub writers_followed: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedRoundTrip {

@@ -41,6 +41,8 @@ pub enum Rule {
     PeersFirst,
     /// No client of the managed Redis gets a response from a former primary.
     OnePrimary,
+    /// Two servers of a route with `primary_only` never both get new connections.
+    OneWriter,
     /// The managed Redis keeps acknowledged writes, except for the loss that the cluster reports.
     LossIsSaid,
     /// Only an operator makes an empty or stale Redis server primary while another server has the

@@ -40,6 +40,8 @@ pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
     /// The response's status, if that blames the probe's request rather than the upstream.
     pub(crate) rejection: Option<u16>,
+    /// Whether a complete response reports the failure.
+    pub(crate) is_denial: bool,
     /// Whether the upstream's host has not even refused the connection.
     pub(crate) is_host_silent: bool,
     detail: String,
@@ -50,6 +52,7 @@ impl Failure {
         Self {
             kind: FailureKind::Sick,
             rejection: None,
+            is_denial: false,
             is_host_silent: false,
             detail,
         }
@@ -64,6 +67,7 @@ impl Failure {
         Self {
             kind: FailureKind::Late,
             rejection: None,
+            is_denial: false,
             is_host_silent: false,
             detail: "accepts no connection, but its open ones work".to_owned(),
         }
@@ -200,6 +204,7 @@ impl Checker {
             let blames_request = answer.status.is_redirection() || answer.status.is_client_error();
             return Err(Failure {
                 rejection: blames_request.then_some(answer.status.as_u16()),
+                is_denial: true,
                 ..Failure::sick(detail)
             });
         }
@@ -290,6 +295,7 @@ fn classify(error: &ProbeError, late_streak: u32) -> Failure {
     Failure {
         kind,
         rejection: None,
+        is_denial: false,
         is_host_silent,
         detail: error.to_string(),
     }

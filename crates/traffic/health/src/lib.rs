@@ -18,5 +18,6 @@ pub use media::{
 };
 pub use path::{PathProbeError, probe_handshake, probe_handshake_from, probe_padded};
 pub use upstream::{
-    HealthFailure, HealthStatus, HealthStatuses, SiteSilence, UpstreamProbes, UpstreamTarget,
+    FailureStreak, HealthFailure, HealthStatus, HealthStatuses, SiteSilence, UpstreamProbes,
+    UpstreamTarget,
 };

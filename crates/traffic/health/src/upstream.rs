@@ -75,6 +75,35 @@ pub struct HealthStatus {
     pub responded_at: Instant,
     /// How the probes fail; `None` for a healthy upstream.
     pub failure: Option<HealthFailure>,
+    /// The failures since the last successful probe, also before they change `healthy`.
+    pub streak: Option<FailureStreak>,
+}
+
+/// Consecutive failed probes. A *denial* is a complete response that reports a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FailureStreak {
+    /// Time of the first failure.
+    pub since: Instant,
+    /// Number of denials.
+    pub denials: u32,
+    /// Whether that number has reached `fall`.
+    pub is_denied: bool,
+    /// Whether the newest failure is a denial.
+    pub ends_with_denial: bool,
+}
+
+impl FailureStreak {
+    fn extend(before: Option<Self>, failure: &Failure, fall: u32) -> Self {
+        let denials = before
+            .map_or(0, |it| it.denials)
+            .saturating_add(failure.is_denial.into());
+        Self {
+            since: before.map_or_else(Instant::now, |it| it.since),
+            denials,
+            is_denied: denials >= fall,
+            ends_with_denial: failure.is_denial,
+        }
+    }
 }
 
 /// How the probes of an unhealthy upstream fail.
@@ -173,7 +202,8 @@ impl UpstreamProbes {
                 .get(name)
                 .filter(|new| new.target == probe.target.target);
             outdated.extend(new.is_none().then(|| name.clone()));
-            new.is_some_and(|new| **new == probe.target) && *probe.health == *health
+            new.is_some_and(|new| **new == probe.target)
+                && *probe.health == health.with_timings(&probe.target.overrides)
         });
 
         self.shared.opinions.send_if_modified(|opinions| {
@@ -186,7 +216,7 @@ impl UpstreamProbes {
         self.shared.targets.store(targets.len(), Ordering::Relaxed);
 
         let interval = health.interval_for(targets.len());
-        let health = Arc::new(health.clone());
+        let common = Arc::new(health.clone());
         let new: Vec<_> = targets
             .into_iter()
             .filter(|target| !running.contains_key(&target.name))
@@ -196,6 +226,12 @@ impl UpstreamProbes {
         let mut first = Instant::now();
 
         for target in new {
+            let health = if target.overrides.has_timings() {
+                Arc::new(common.with_timings(&target.overrides))
+            } else {
+                Arc::clone(&common)
+            };
+
             let stop = CancellationToken::new();
             let signals = Arc::<Signals>::default();
             let settings = health.probe_with(&target.overrides);
@@ -234,10 +270,11 @@ impl UpstreamProbes {
         target: UpstreamTarget,
         timeout: Duration,
     ) -> Result<(), String> {
+        let health = health.with_timings(&target.overrides);
         let is_impatient = timeout < health.timeout.0;
         let health = HealthSpec {
             timeout: HumanDuration(timeout.min(health.timeout.0)),
-            ..health.clone()
+            ..health
         };
         let settings = health.probe_with(&target.overrides);
         let mut checker = Checker::new(
@@ -342,6 +379,7 @@ struct ProbeHistory {
     /// Start of the first probe since the last success.
     failing_since: Option<Instant>,
     failure: Option<HealthFailure>,
+    streak: Option<FailureStreak>,
 }
 
 impl ProbeHistory {
@@ -375,6 +413,7 @@ impl Probe {
         let mut history = ProbeHistory {
             judge: RiseFallCounter::starting_at(known.as_ref().map(|status| status.healthy)),
             failing_since: None,
+            streak: known.as_ref().and_then(|status| status.streak),
             failure: known.and_then(|status| status.failure),
             responded_at: Instant::now(),
             gone_streak: 0,
@@ -465,6 +504,10 @@ impl Probe {
         let changed = judge.record(outcome.is_ok(), self.health.rise, self.health.fall);
         let outcome = busy.as_ref().unwrap_or(outcome);
         history.note_failure(outcome);
+        history.streak = outcome
+            .as_ref()
+            .err()
+            .map(|failure| FailureStreak::extend(history.streak, failure, self.health.fall));
 
         if let Some(healthy) = history.judge.healthy() {
             let gone = history.gone_streak >= self.health.fall && busy.is_none();
@@ -479,6 +522,7 @@ impl Probe {
                     probed_at,
                     responded_at: history.responded_at,
                     failure: history.failure,
+                    streak: history.streak,
                 },
                 changed,
             );

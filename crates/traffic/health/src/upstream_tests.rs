@@ -368,6 +368,33 @@ async fn an_error_page_at_the_default_path_is_alive() {
 }
 
 #[tokio::test]
+async fn an_upstream_has_its_own_timings() {
+    let server = Server::start(|_| answer("200 OK", "", "")).await;
+    let mut common = quick();
+    let mut target = target(&server.address);
+    target.overrides.interval = Some(common.interval);
+    target.overrides.rise = Some(7);
+    common.interval.0 = Duration::from_hours(1);
+
+    let probes = UpstreamProbes::start(DialMap::default(), 1);
+    probes.configure(&common, vec![target]);
+    assert!(first_opinion(&probes).await.healthy);
+    assert!(server.heads().len() >= 7);
+}
+
+#[tokio::test]
+async fn a_closed_health_port_is_no_denial() {
+    let server = Server::start(|_| answer("503 Unavailable", "", "")).await;
+    let mut target = target(&server.address);
+    let streak = opinion_of_target(target.clone()).await.streak.unwrap();
+    assert!(streak.is_denied && streak.ends_with_denial);
+
+    let (closed, _) = closed_port();
+    target.overrides.port = Some(closed.local_addr().unwrap().port());
+    assert_eq!(opinion_of_target(target).await.streak.unwrap().denials, 0);
+}
+
+#[tokio::test]
 async fn an_upstream_has_its_own_path_host_port_and_status() {
     let service = Server::start(|_| answer("500 Broken", "", "")).await;
     let admin = Server::start(|_| answer("401 Unauthorized", "", "")).await;
@@ -376,8 +403,8 @@ async fn an_upstream_has_its_own_path_host_port_and_status() {
         path: Some("/up?full=1".to_owned()),
         host: Some("app.example.org".to_owned()),
         port: admin.address.rsplit(':').next().unwrap().parse().ok(),
-        protocol: None,
         status: vec![401],
+        ..ProbeOverrides::default()
     };
     let target = UpstreamTarget {
         overrides,

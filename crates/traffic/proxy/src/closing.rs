@@ -9,6 +9,8 @@
 //!   connections acknowledges a packet.
 //! - **The upstream hangs** (`balance/loss.rs`): no probe and no tunnel has got a byte for a
 //!   minute.
+//! - **A TCP session has lost its server** (`route/table/sessions.rs`): the specification or the
+//!   node's orders for a route with `primary_only` exclude it.
 //! - **The room or its media has moved** (`balance/live_rooms.rs`): the cluster has agreed on that.
 //! - **One end is silent** (`accept/client_io.rs`, `tunnel.rs`, `respond/body.rs`): a timeout of
 //!   the specification has passed.

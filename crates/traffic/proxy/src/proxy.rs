@@ -13,6 +13,7 @@ mod faults;
 mod floating;
 mod kept;
 mod publication;
+mod sessions;
 mod shutdown;
 mod statistics;
 
@@ -32,7 +33,7 @@ use crate::observe::access_log::AccessLog;
 use crate::observe::outcomes::OutcomeMonitor;
 use crate::options::ProxyOptions;
 use crate::route::basic_auth::PasswordChecker;
-use crate::route::table::{RoutingTable, TableStats};
+use crate::route::table::{RoutingTable, TableStats, UpstreamLoad};
 use crate::runtime::cores::Cores;
 use crate::runtime::descriptors::Descriptors;
 use crate::runtime::worker::{self, WorkerConfig};
@@ -64,6 +65,8 @@ struct Inner {
     table: Arc<ArcSwap<RoutingTable>>,
     /// The upstreams to check next for being gone or hung.
     reviews: Mutex<ReviewQueue>,
+    /// The servers that have left the routes with `primary_only`, and may still have sessions.
+    removed_primaries: Mutex<Vec<Arc<UpstreamLoad>>>,
     cores: Cores,
     own: Arc<Group>,
     floating: Mutex<FloatingGroups>,
@@ -208,6 +211,7 @@ impl Proxy {
             passwords,
             tls,
             reviews: Mutex::default(),
+            removed_primaries: Mutex::default(),
             stats: TableStats {
                 cores: core_count,
                 ..TableStats::default()

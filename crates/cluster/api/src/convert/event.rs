@@ -26,6 +26,15 @@ pub fn event_to_pb(names: &NodeNames, event: &Event) -> v1::Event {
             open: *is_open,
             why: why.clone(),
         }),
+        Event::WriterChanged {
+            route,
+            upstream,
+            is_active,
+        } => Wire::WriterChanged(v1::WriterChanged {
+            route: route.to_string(),
+            upstream: upstream.to_string(),
+            active: *is_active,
+        }),
         Event::TrialChanged(trial) => Wire::Trial(records::trial_to_pb(trial)),
         Event::OutageRecorded(outage) => Wire::Outage(records::outage_to_pb(outage)),
         Event::TicketKeyRotated => Wire::TicketKeyRotated(v1::TicketKeyRotated {}),
@@ -326,6 +335,11 @@ pub fn event(wire: v1::Event) -> Result<Event, UnknownWireValue> {
             is_open: e.open,
             why: e.why,
         },
+        Wire::WriterChanged(e) => Event::WriterChanged {
+            route: parsed(&e.route)?,
+            upstream: parsed(&e.upstream)?,
+            is_active: e.active,
+        },
         Wire::Trial(e) => Event::TrialChanged(records::trial(e)),
         Wire::Outage(e) => Event::OutageRecorded(records::outage(e)?),
         Wire::TicketKeyRotated(_) => Event::TicketKeyRotated,
@@ -567,6 +581,11 @@ mod tests {
                 ip: "second".parse().unwrap(),
                 is_open: true,
                 why: text(),
+            },
+            Event::WriterChanged {
+                route: "db".parse().unwrap(),
+                upstream: "one".parse().unwrap(),
+                is_active: true,
             },
             Event::TrialChanged(twinsite_model::Trial {
                 revision: twinsite_model::Revision(4),

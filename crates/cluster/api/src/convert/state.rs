@@ -242,6 +242,14 @@ fn upstreams(state: &State, spec: &ClusterSpec) -> Vec<v1::UpstreamState> {
             invalid_announcement: None,
             tcp: upstream.is_tcp(),
             not_primary: state.is_not_primary(&upstream.name),
+            not_replica: state.is_not_replica(&upstream.name),
+            writer_of: state
+                .writers
+                .iter()
+                .filter(|(_, writer)| writer.upstream == upstream.name)
+                .map(|(route, _)| route.to_string())
+                .collect(),
+            claims_primary: state.claims_primary(&upstream.name),
             drain: state.drains.get(&upstream.name).map(|drain| v1::Drain {
                 since_ms: drain.since.0,
                 by: drain.by.clone(),

@@ -199,6 +199,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             rooms_in_use,
             ..NodeReport::empty(context.me, context.incarnation, seq)
         };
+        context.writers.lock().add_to(&mut report);
 
         // Each meeting instance is listed with the media address that it announces, or as lacking a
         // valid one. The token is a counter that grows with each change of any address's owner.

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::spec::NodeSpec;
+use twinsite_model::spec::{HealthSpec, NodeSpec};
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{
     ClusterSpec, FloatingIpName, NodeId, SiteName, State, UpstreamName, Verdict, WallTime,
@@ -81,6 +81,9 @@ pub(crate) struct Changes {
     pub(crate) spec: bool,
     /// Upstreams whose committed verdict changed.
     pub(crate) verdicts: Vec<UpstreamName>,
+    /// Upstreams whose name no longer means the same server.
+    pub(crate) replaced: Vec<UpstreamName>,
+    pub(crate) writers: bool,
 }
 
 impl Index {
@@ -97,8 +100,12 @@ impl Index {
         }
 
         let before = std::mem::replace(&mut self.state, Arc::new(state.clone()));
+        changes.writers = before.writers != state.writers;
         if changes.spec {
             self.rebuild(spec, state);
+            if let Some(former) = &before.spec {
+                changes.replaced = former.tcp_server_changes(spec).into_keys().collect();
+            }
         } else {
             changes.verdicts = self.count_verdicts(&before, state);
         }
@@ -138,10 +145,17 @@ impl Index {
         // The nodes probe at different moments. `probe_round` bounds how much later than the first
         // one the last one notices a change. Many upstreams lengthen the interval, because the rate
         // of probes is limited.
-        let interval = spec.health.interval_for(spec.upstreams.len());
-        self.probe_round = interval
-            .saturating_mul(2)
-            .saturating_add(spec.health.timeout.0);
+        let round = |health: &HealthSpec| {
+            let interval = health.interval_for(spec.upstreams.len());
+            interval.saturating_mul(2).saturating_add(health.timeout.0)
+        };
+        self.probe_round = spec
+            .upstreams
+            .iter()
+            .filter(|upstream| upstream.health.has_timings())
+            .map(|upstream| round(&spec.health.with_timings(&upstream.health)))
+            .fold(round(&spec.health), Duration::max);
+
         // Each specified site gets counters, even without upstreams. No other site is counted.
         self.health = spec
             .sites

@@ -12,7 +12,7 @@ pub(crate) use judgement::{RouteFault, RouteState};
 pub(crate) use table::RouteTable;
 
 use super::view::View;
-use crate::report::{FailedProbes, FaultKind, NodeReport, RouteView};
+use crate::report::{FailedProbes, FaultKind, NodeReport, ProbeReply, RouteView};
 use judgement::{Checks, judge};
 use std::collections::{BTreeMap, BTreeSet};
 use table::Pool;
@@ -114,8 +114,8 @@ impl RouteStates {
         let mut states = TroubledRoutes::new();
 
         let failing = view.leader_term.health_votes.failing(report.node);
-        for pool in failing.flat_map(|upstream| view.index.routes.pools_starting_with(upstream)) {
-            let checks = self.pool_checks(view, report.node, pool);
+        for pool in failing.flat_map(|upstream| view.index.routes.pools_watching(upstream)) {
+            let checks = self.pool_checks(view, report, pool);
             if matches!(checks, Checks::Pass | Checks::Incomplete) {
                 continue;
             }
@@ -143,7 +143,7 @@ impl RouteStates {
         route: &RouteId,
     ) -> RouteState {
         let checks = if let Some(pool) = view.index.routes.pool(route) {
-            self.pool_checks(view, report.node, pool)
+            self.pool_checks(view, report, pool)
         } else if *route == RouteId::Program && report.faults.contains_key(&FaultKind::Program) {
             Checks::ProgramFails
         } else {
@@ -153,7 +153,25 @@ impl RouteStates {
     }
 
     /// Sums up a node's own votes. The agreed verdicts would hide that one node is cut off.
-    fn pool_checks(&self, view: &View<'_>, node: NodeId, pool: &Pool) -> Checks {
+    fn pool_checks(&self, view: &View<'_>, report: &NodeReport, pool: &Pool) -> Checks {
+        let node = report.node;
+
+        // The node uses no other server than the writer, even if another passes its probes.
+        if let Some(id @ RouteId::Tcp(route)) = pool.routes.first()
+            && let Some(writer) = view.state.writer(route)
+            && let Some(vote) = view.leader_term.health_votes.get(node, writer)
+            && !vote.healthy
+        {
+            // Clients do not notice a short gap of the health page, if their own port responds.
+            let is_in_use = report.routes.get(id) == Some(&RouteView::ServesClients);
+            if is_in_use && vote.failed.reply != ProbeReply::Unreached {
+                return Checks::Pass;
+            }
+            return Checks::NoPrimary {
+                detection: vote.failed.detection,
+            };
+        }
+
         let mut probes = FailedProbes::default();
         let mut is_complete = true;
         for upstream in &pool.upstreams {

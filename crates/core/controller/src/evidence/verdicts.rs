@@ -110,6 +110,16 @@ impl HealthVotes {
         }
     }
 
+    /// Drops all votes on these upstreams, because they were cast on other servers.
+    pub(crate) fn forget(&mut self, upstreams: &[UpstreamName]) {
+        for upstream in upstreams {
+            let nodes: Vec<_> = self.sources.keys().copied().collect();
+            for node in nodes {
+                self.withdraw(node, upstream);
+            }
+        }
+    }
+
     /// Withdraws all votes of a node, except those on the `kept` upstreams.
     fn withdraw_others(&mut self, node: NodeId, kept: &BTreeSet<&UpstreamName>) {
         let voted = self

@@ -187,7 +187,7 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
             let upstreams =
                 sites.flat_map(|site| view.state.upstreams_at(site, Verdict::Unhealthy));
             // On a route to a database's primary, the replicas fail the health probe on purpose.
-            let upstreams = upstreams.filter(|upstream| !view.spec.may_be_replica(&upstream.name));
+            let upstreams = upstreams.filter(|upstream| !view.state.has_other_role(&upstream.name));
             let names: Vec<_> = upstreams.map(|upstream| upstream.name.clone()).collect();
             Cause::Upstreams {
                 probe: upstreams::example(view, &names),
@@ -413,7 +413,7 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
             || view
                 .state
                 .upstreams_at(site, Verdict::Unhealthy)
-                .all(|it| is_on_lost_host(&it.address) || view.spec.may_be_replica(&it.name))
+                .all(|it| is_on_lost_host(&it.address) || view.state.has_other_role(&it.name))
     };
 
     // A provider may still route an address to a lost node, although it has a new owner.

@@ -14,6 +14,8 @@ pub type RouteViews = BTreeMap<RouteId, RouteView>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RouteView {
     /// Every upstream fails this node's probes, and yet the last clients were served.
+    /// With `primary_only`: the node uses the writer, as it does while a response is briefly
+    /// missing.
     ServesClients,
     /// Every request has been failing for some seconds.
     FailsClients {

@@ -1,5 +1,7 @@
 //! Replicas behind a TCP route move no address. A failing local program does, within the back-off.
 
+mod writers;
+
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};
 use std::time::Duration;
 use twinsite_controller::Headline;
@@ -53,6 +55,8 @@ pub(crate) fn add_database(spec: &mut ClusterSpec) {
         upstreams: vec!["db-gra".parse().unwrap(), "db-sbg".parse().unwrap()],
         balance: spec.routes[0].balance,
         primary_only: true,
+        all_sites: false,
+        client_ips: Vec::new(),
         connect_timeout: spec.routes[0].connect_timeout,
         idle_timeout: spec.routes[0].tunnel_idle_timeout,
     });

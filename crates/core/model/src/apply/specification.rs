@@ -293,9 +293,13 @@ impl State {
         // This precedes `set_spec`, because it compares with the outgoing specification.
         self.forget_outdated_dns_results(&as_written);
 
+        let former = self.spec.clone();
         // In `spec`, each dynamic upstream is expanded to one upstream for each resolved address.
         let spec = self.set_spec(as_written);
 
+        if let Some(former) = former {
+            self.follow_tcp_servers(&former, &spec);
+        }
         self.forget_removed_upstreams_and_nodes(&spec);
 
         for ip in &spec.floating_ips {

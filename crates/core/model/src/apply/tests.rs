@@ -16,6 +16,7 @@ mod requests;
 mod sessions;
 mod specification;
 mod trials;
+mod writers;
 
 use super::refusal::Refusal;
 use super::{ApplyResult, Effect};

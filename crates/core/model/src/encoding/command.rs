@@ -204,6 +204,14 @@ pub(super) fn write(command: &Command) -> Wire {
             ip: write_name(ip),
             why: why.clone(),
         }),
+        Command::ChooseWriter { route, upstream } => Wire::ChooseWriter(wire::ChooseWriter {
+            route: write_name(route),
+            upstream: write_name(upstream),
+        }),
+        Command::ActivateWriter { route, chosen } => Wire::ActivateWriter(wire::ActivateWriter {
+            route: write_name(route),
+            chosen: chosen.0,
+        }),
         Command::ConfirmTrial { trial } => {
             Wire::ConfirmTrial(wire::ConfirmTrial { trial: trial.0 })
         }
@@ -433,6 +441,14 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         Wire::OpenEntrance(c) => Command::OpenEntrance {
             ip: read_name(c.ip, "ip")?,
             why: c.why,
+        },
+        Wire::ChooseWriter(c) => Command::ChooseWriter {
+            route: read_name(c.route, "route")?,
+            upstream: read_name(c.upstream, "upstream")?,
+        },
+        Wire::ActivateWriter(c) => Command::ActivateWriter {
+            route: read_name(c.route, "route")?,
+            chosen: Revision(c.chosen),
         },
         Wire::ConfirmTrial(c) => Command::ConfirmTrial {
             trial: Revision(c.trial),

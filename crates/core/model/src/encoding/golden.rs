@@ -92,6 +92,7 @@ fn states() -> Vec<(&'static str, State)> {
         ),
         ("state-outages", samples::state_with_outages()),
         ("state-route-outages", samples::state_with_route_outages()),
+        ("state-writer", samples::state_with_writer()),
     ]
 }
 

@@ -1,12 +1,13 @@
-//! Outages and trials.
+//! Outages, trials and writers.
 
 use super::fields::{WireEnum, read_name, write_name};
 use super::wire::log_outage::Route;
 use super::{DecodeError, wire};
-use crate::ids::Revision;
+use crate::ids::{Revision, RouteName};
 use crate::state::closure::Closure;
 use crate::state::outage::{Outage, RouteId};
 use crate::state::trial::{Trial, TrialOutcome};
+use crate::state::writer::Writer;
 use crate::time::WallTime;
 
 pub(super) fn write_outage(outage: &Outage) -> wire::LogOutage {
@@ -90,4 +91,24 @@ pub(super) fn read_closure(closure: wire::SnapshotClosure) -> Closure {
         keeps_connections,
         repeats,
     }
+}
+
+pub(super) fn write_writer((route, writer): (&RouteName, &Writer)) -> wire::SnapshotWriter {
+    wire::SnapshotWriter {
+        route: write_name(route),
+        upstream: write_name(&writer.upstream),
+        chosen: writer.chosen.0,
+        active: writer.is_active,
+    }
+}
+
+pub(super) fn read_writer(
+    message: wire::SnapshotWriter,
+) -> Result<(RouteName, Writer), DecodeError> {
+    let writer = Writer {
+        upstream: read_name(message.upstream, "upstream")?,
+        chosen: Revision(message.chosen),
+        is_active: message.active,
+    };
+    Ok((read_name(message.route, "route")?, writer))
 }

@@ -140,6 +140,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
             .collect(),
         trial: state.trial.as_ref().map(records::write_trial),
         spec_before_trial: state.spec_before_trial.as_deref().map(spec::write),
+        writers: state.writers.iter().map(records::write_writer).collect(),
     }
 }
 
@@ -230,6 +231,10 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
             "outages",
             "this format has neither outages nor trials",
         ));
+    }
+
+    if format < Format::ROUTE_OUTAGES && !state.writers.is_empty() {
+        return Err(DecodeError::invalid("writers", "this format has none"));
     }
 
     let has_route_outage = state.outages.iter().any(|outage| outage.route.is_some());
@@ -379,6 +384,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             .as_ref()
             .map(spec::read)
             .transpose()?,
+        writers: table(state.writers, "writers", records::read_writer)?.into(),
         upstream_index: UpstreamIndex::default(),
     };
 

@@ -11,6 +11,7 @@ use crate::state::State;
 use crate::state::closure::Closure;
 use crate::state::outage::{Outage, OutageLog, RouteId};
 use crate::state::trial::{Trial, TrialOutcome};
+use crate::state::writer::Writer;
 use crate::time::WallTime;
 use std::sync::Arc;
 use std::time::Duration;
@@ -332,8 +333,58 @@ pub(crate) fn state_with_route_outages() -> State {
     state
 }
 
-/// The commands for outages of routes, and for confirmations.
-pub(crate) fn commands_of_format_18() -> [(&'static str, Command); 4] {
+/// A specification with a database on two servers, and the keys of format 18.
+pub(crate) fn spec_with_database() -> crate::ClusterSpec {
+    let mut spec = spec();
+    spec.routes[0].all_sites = true;
+    spec.floating_ips.truncate(1);
+    spec.floating_ips[0].ports.push(5432);
+
+    for (name, site) in [("one", "gra"), ("two", "wit")] {
+        let text = format!(
+            "name = '{name}'\n\
+             site = '{site}'\n\
+             address = '{name}:5432'\n\
+             protocol = 'tcp'\n\
+             health = {{ interval = '3s', timeout = '2s', rise = 1, fall = 5 }}"
+        );
+        spec.upstreams.push(toml::from_str(&text).unwrap());
+    }
+
+    let route = "name = 'db'\n\
+                 port = 5432\n\
+                 upstreams = ['one', 'two']\n\
+                 primary_only = true\n\
+                 all_sites = true\n\
+                 client_ips = ['10.0.0.0/8']";
+    spec.tcp_routes.push(toml::from_str(route).unwrap());
+    spec
+}
+
+/// A state with the writer of a route.
+pub(crate) fn state_with_writer() -> State {
+    let writer = Writer {
+        upstream: "one".parse().unwrap(),
+        chosen: Revision(41),
+        is_active: true,
+    };
+    let mut state = state_with_route_outages();
+    state.writers.insert("db".parse().unwrap(), writer);
+    state
+}
+
+/// The commands for outages of routes, for confirmations and for writers.
+pub(crate) fn commands_of_format_18() -> [(&'static str, Command); 7] {
+    let database = Arc::new(spec_with_database());
+    let choose = Command::ChooseWriter {
+        route: "db".parse().unwrap(),
+        upstream: "one".parse().unwrap(),
+    };
+    let activate = Command::ActivateWriter {
+        route: "db".parse().unwrap(),
+        chosen: Revision(41),
+    };
+
     let outages = route_outages();
     let trial = Revision(40);
     let try_spec = Command::TrySpec {
@@ -352,5 +403,8 @@ pub(crate) fn commands_of_format_18() -> [(&'static str, Command); 4] {
         ("try-spec-until-confirmed", try_spec),
         ("confirm-trial", Command::ConfirmTrial { trial }),
         ("close-entrance-to-new-clients", close),
+        ("apply-database", Command::ApplySpec { spec: database }),
+        ("choose-writer", choose),
+        ("activate-writer", activate),
     ]
 }

@@ -23,7 +23,7 @@ pub enum ProbeKind {
     /// Requests Socket.IO's client script and reads only the response head. Any status below 500 is healthy.
     #[serde(rename = "socket.io")]
     SocketIo,
-    /// Opens a TCP connection and closes it.
+    /// Checks that the port accepts a TCP connection.
     Tcp,
 }
 
@@ -97,9 +97,29 @@ pub struct ProbeOverrides {
     /// Status codes that count as healthy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub status: Vec<u16>,
+    /// Interval between probes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub interval: Option<HumanDuration>,
+    /// Timeout of one probe.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<HumanDuration>,
+    /// Number of consecutive successful probes that make the upstream healthy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rise: Option<u32>,
+    /// Number of consecutive failed probes that make the upstream unhealthy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fall: Option<u32>,
 }
 
 impl ProbeOverrides {
+    /// Whether the upstream has its own interval, timeout, rise or fall.
+    pub const fn has_timings(&self) -> bool {
+        self.interval.is_some()
+            || self.timeout.is_some()
+            || self.rise.is_some()
+            || self.fall.is_some()
+    }
+
     /// Whether no setting is overridden.
     pub fn is_empty(&self) -> bool {
         is_default(self)
@@ -162,6 +182,18 @@ impl HealthSpec {
         self.interval
             .0
             .max(Duration::from_secs(upstreams as u64) / PROBES_PER_SECOND_MAX)
+    }
+
+    /// Returns these settings with the timings of one upstream.
+    #[must_use]
+    pub fn with_timings(&self, own: &ProbeOverrides) -> Self {
+        Self {
+            interval: own.interval.unwrap_or(self.interval),
+            timeout: own.timeout.unwrap_or(self.timeout),
+            rise: own.rise.unwrap_or(self.rise),
+            fall: own.fall.unwrap_or(self.fall),
+            ..self.clone()
+        }
     }
 
     /// The probe of an upstream with these overrides.

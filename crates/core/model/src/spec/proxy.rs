@@ -14,7 +14,8 @@ pub struct ProxySpec {
     pub head_bytes_max: u32,
     /// Timeout for a complete request head, on a new connection or after a response.
     pub head_timeout: HumanDuration,
-    /// How long an idle client connection is kept.
+    /// How long an idle client connection is kept. With the default and a second entrance, a browser's idle HTTP/2
+    /// connection ends after 1 s. Any other value applies to all connections.
     pub keep_alive_timeout: HumanDuration,
     /// Maximum number of concurrent client connections per node, including tunnels.
     pub connections_max: u32,

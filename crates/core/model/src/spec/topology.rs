@@ -14,7 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 pub struct SiteSpec {
     /// The site's short name.
     pub name: SiteName,
-    /// Whether this is a witness site, which votes but serves no traffic.
+    /// Whether this is a witness site, whose nodes vote but serve no traffic. Its upstreams come last in the order of the sites.
     #[serde(default)]
     pub witness: bool,
     /// The site's own public address, which its meeting instances announce for media by default.

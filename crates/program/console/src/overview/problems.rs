@@ -144,7 +144,8 @@ fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
     let unhealthy = state
         .upstreams
         .iter()
-        .filter(|upstream| upstream.verdict() == v1::Verdict::Unhealthy && !upstream.not_primary);
+        .filter(|upstream| upstream.verdict() == v1::Verdict::Unhealthy)
+        .filter(|upstream| !upstream.not_primary && !upstream.not_replica);
     let unhealthy = list(unhealthy.map(|upstream| upstream.name.clone()).collect());
     if !unhealthy.is_empty() {
         let title = format!("Unhealthy: {unhealthy}");

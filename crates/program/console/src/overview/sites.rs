@@ -179,9 +179,12 @@ fn has_fault(view: &ClusterView<'_>, node: u64) -> bool {
 
 fn upstream(upstream: &v1::UpstreamState, connections: Option<u32>) -> UpstreamSummary {
     let status = match upstream.verdict() {
+        v1::Verdict::Healthy if !upstream.writer_of.is_empty() => Severity::Good.of("writer"),
+        v1::Verdict::Healthy if upstream.claims_primary => Severity::Good.of("unused primary"),
         v1::Verdict::Healthy => Severity::Good.of("healthy"),
         v1::Verdict::Draining => Severity::Warning.of("draining"),
         v1::Verdict::Unhealthy if upstream.not_primary => Severity::Good.of("not primary"),
+        v1::Verdict::Unhealthy if upstream.not_replica => Severity::Good.of("not replica"),
         v1::Verdict::Unhealthy => {
             let evidence = upstream
                 .evidence

@@ -38,7 +38,7 @@ use super::traffic::media::{MediaForwarder, RoomReconnector};
 use super::traffic::moved_calls::MovedCalls;
 use super::traffic::redis::{LocalRedisDriver, serve_endpoint};
 use super::traffic::restarting::InstanceRestarter;
-use super::traffic::{acme, dynamic_upstreams, file_roots, passive, ticket_keys};
+use super::traffic::{acme, dynamic_upstreams, file_roots, passive, ticket_keys, writers};
 use super::{exclusions, founding, known_spec, last_activity};
 use crate::error::NodeError;
 use crate::incident::{IncidentSender, LocalIncarnation};
@@ -489,6 +489,10 @@ impl Assembly {
         tasks.vital(
             "the passive health check",
             passive::run(proxy.clone(), Arc::clone(shared)),
+        );
+        tasks.vital(
+            "the writers of TCP routes",
+            writers::run(host.clone(), Arc::clone(shared)),
         );
         // This task reports the relay's fault. It also closes kept connections at their time limit,
         // or on an operator's order.

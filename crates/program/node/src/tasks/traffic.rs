@@ -13,3 +13,4 @@ pub(crate) mod restarting;
 pub(crate) mod rooms;
 mod silent_sites;
 pub(crate) mod ticket_keys;
+pub(crate) mod writers;

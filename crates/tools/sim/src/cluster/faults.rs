@@ -9,6 +9,7 @@ pub(crate) mod maintenance;
 pub(crate) mod obstacles;
 mod partial_failures;
 mod withdrawal;
+pub(crate) mod writers;
 
 use super::pending::{FaultRepair, RESTART_MAX, Replacement};
 use super::run_seed::SimulationRun;

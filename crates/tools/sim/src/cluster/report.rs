@@ -5,7 +5,8 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 143] = [
+pub(super) const COUNTED: [&str; 144] = [
+    "changes of a writer",
     "comparisons of the layouts",
     "entrances that closed in a cut",
     "entrances that opened after a repair",

@@ -1,6 +1,6 @@
 //! Executes one run.
 
-use super::faults::{entrances, founding, layouts, maintenance};
+use super::faults::{entrances, founding, layouts, maintenance, writers};
 use super::report::{Run, SeedReport};
 use super::run_seed::SimulationRun;
 use super::seeded_bug::SeededBug;
@@ -51,7 +51,8 @@ impl Run {
         });
 
         let mut counts = Vec::new();
-        for report in short.into_iter().chain(layouts::execute(self)) {
+        let further = [layouts::execute(self), writers::execute(self)];
+        for report in short.into_iter().chain(further.into_iter().flatten()) {
             // A seeded bug that has a short run can appear only there.
             if report.violation.is_some() || self.mistake.is_some() {
                 return report;

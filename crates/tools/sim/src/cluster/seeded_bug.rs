@@ -84,6 +84,14 @@ impl SeededBug {
         )
     }
 
+    /// Whether the bug can only appear on a route with `primary_only`.
+    pub(super) const fn is_about_writers(self) -> bool {
+        matches!(
+            self,
+            Self::Rule(DisabledRule::WriterNotWaitedFor | DisabledRule::WriterRivalIgnored)
+        )
+    }
+
     /// Whether the bug can only appear with provider calls.
     pub(super) const fn is_about_provider_calls(self) -> bool {
         matches!(

@@ -20,3 +20,4 @@ mod proxy;
 pub(crate) mod relay;
 pub(crate) mod rooms;
 pub(super) mod streams;
+pub(crate) mod writers;

@@ -63,6 +63,12 @@ impl Proxy {
                 .apply_verdict(state.verdict(&upstream.name), table.health.slow_start.0);
         }
 
+        // This precedes the table, so that older rules never judge a session of the new table.
+        if is_rebuilt && let Some(spec) = &state.spec {
+            self.end_sessions_outside(Arc::clone(spec));
+            self.note_removed_primaries(&former, &table);
+        }
+
         // The table is stored before any tunnel closes, so that reconnecting clients are routed by
         // the new one.
         self.inner.table.store(Arc::new(table.clone()));
@@ -73,8 +79,13 @@ impl Proxy {
         // Only a new specification rebuilds the table, and then all upstreams are affected. The
         // specification may have removed upstreams, whose tunnels must close too.
         if is_rebuilt {
+            let loads: BTreeSet<_> = table
+                .upstreams
+                .iter()
+                .map(|it| Arc::as_ptr(&it.load))
+                .collect();
             for upstream in former.upstreams.iter() {
-                if table.upstream(&upstream.name).is_none() {
+                if !loads.contains(&Arc::as_ptr(&upstream.load)) {
                     upstream.load.set_given_up(true);
                 }
             }

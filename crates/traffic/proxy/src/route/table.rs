@@ -8,10 +8,12 @@
 //! reach one upstream.
 
 mod closed;
+mod sessions;
 mod tcp_routes;
 mod tiers;
 mod update;
 
+pub(crate) use sessions::Session;
 pub(crate) use tcp_routes::TcpRoute;
 pub(crate) use update::{TableStats, TableUpdate};
 
@@ -28,6 +30,7 @@ use crate::exchange::streams::DEFAULT_TIMEOUT;
 use crate::observe::request_stats::RequestStats;
 use crate::respond::files::FileServer;
 use http::StatusCode;
+use sessions::SessionRules;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -51,6 +54,8 @@ pub(crate) struct RoutingTable {
     state: Arc<State>,
     pub(crate) routes: Arc<[Route]>,
     pub(crate) tcp_routes: Arc<[TcpRoute]>,
+    /// All tables of a proxy share this channel.
+    pub(crate) session_rules: watch::Sender<SessionRules>,
     pub(crate) upstreams: Arc<[Upstream]>,
     index: Arc<BTreeMap<UpstreamName, usize>>,
     by_id: Arc<BTreeMap<u64, usize>>,
@@ -93,7 +98,7 @@ pub(crate) struct Upstream {
     /// the same.
     pub(crate) slots: Option<(u32, Arc<Semaphore>)>,
     /// Whether it keeps its connections only while it is the primary.
-    may_be_replica: bool,
+    pub(crate) may_be_replica: bool,
     /// The sets that contain it.
     sets: Vec<usize>,
     pub(crate) load: Arc<UpstreamLoad>,
@@ -199,8 +204,6 @@ pub(crate) struct Selection {
     pub(crate) balance: Balance,
     /// Whether its upstreams have different weights.
     pub(crate) is_uneven: bool,
-    /// Whether it uses no upstream that may be a replica.
-    is_primary_only: bool,
 }
 
 #[derive(Debug)]
@@ -272,6 +275,7 @@ impl RoutingTable {
             state: Arc::default(),
             routes: Arc::default(),
             tcp_routes: Arc::default(),
+            session_rules: watch::Sender::default(),
             upstreams: Arc::default(),
             index: Arc::default(),
             by_id: Arc::default(),
@@ -368,10 +372,10 @@ impl RoutingTable {
     }
 
     /// Whether the tunnels to an upstream must close: it is lost, and each of its routes has an
-    /// alternative. Or it is no longer the primary.
+    /// alternative. The node's orders decide for the servers of a route with `primary_only`.
     pub(crate) fn gives_up(&self, upstream: &Upstream) -> bool {
         if upstream.may_be_replica {
-            return self.unhealthy.contains_key(&upstream.index);
+            return false;
         }
         upstream.load.is_lost()
             && !upstream
@@ -398,18 +402,11 @@ impl RoutingTable {
         ];
 
         let set = &*self.sets[selection.set];
-        let verdicts = ORDER.into_iter().filter(|verdict| match verdict {
-            Verdict::Healthy | Verdict::Draining => true,
-            Verdict::Unknown => !selection.is_primary_only,
-            Verdict::Unhealthy => !selection.is_primary_only && set.is_all_bad(),
-        });
         let sites = self.site_order(ip);
-        verdicts.flat_map(move |verdict| {
-            let by_site = set.with_verdict(verdict);
-            sites
-                .iter()
-                .filter_map(move |site| by_site?.get(site).map(|tier| tier.as_slice()))
-        })
+        ORDER
+            .into_iter()
+            .filter(|verdict| *verdict != Verdict::Unhealthy || set.is_all_bad())
+            .flat_map(move |verdict| set.with_verdict(verdict, sites))
     }
 }
 

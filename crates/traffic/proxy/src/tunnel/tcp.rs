@@ -17,16 +17,18 @@ use crate::exchange::streams::{enable_keep_alive, reset_on_close};
 use crate::observe::access_log::Record;
 use crate::observe::outcomes::{Outcome, OutcomeKey, OutcomeScope};
 use crate::observe::request_stats::{RequestSample, RequestStats};
-use crate::route::table::{RoutingTable, TcpRoute, Upstream};
+use crate::route::table::{RoutingTable, Session, TcpRoute, Upstream};
 use crate::runtime::context::{Context, Core};
+use crate::runtime::poll_on_wake::poll_on_wake;
 use bytes::Bytes;
 use http::StatusCode;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout};
 use twinsite_connector::{ClientEndpoints, ConnectError, HttpVersion, Purpose, Stream};
-use twinsite_model::{RouteName, UpstreamName};
+use twinsite_model::RouteName;
 
 /// Number of upstreams that one client tries.
 const ATTEMPTS_MAX: usize = 3;
@@ -36,6 +38,8 @@ const ATTEMPTS_MAX: usize = 3;
 enum TcpError {
     #[error("no upstream is healthy")]
     NoUpstream,
+    #[error("this node has no writer for the route")]
+    NoWriter,
     #[error("the node is full")]
     NodeFull,
     #[error("the upstream stays at its connections_max")]
@@ -78,6 +82,19 @@ pub(crate) async fn serve(
         .is_some()
         .then(|| Box::new(Record::of_tcp(context.client.ip(), &route.spec.name)));
 
+    let mut accounting = Accounting {
+        core: Rc::clone(&core),
+        route: Arc::clone(&route.stats),
+        began,
+        record,
+    };
+
+    // A stranger is no failure of the route, and must not evict a connection.
+    if !route.spec.admits(context.client.ip()) {
+        reset(&client);
+        return accounting.finish([0, 0], Some("the client is not in client_ips".to_owned()));
+    }
+
     // The attempts end if the node closes the connections of this address, for example because it
     // has moved.
     let connected = tokio::select! {
@@ -89,23 +106,19 @@ pub(crate) async fn serve(
         .stats
         .count(core.number, sample(connected.is_ok(), began));
 
-    let mut accounting = Accounting {
-        core,
-        route: Arc::clone(&route.stats),
-        began,
-        record,
-    };
-
     match connected {
-        Ok((name, tunnel, upstream)) => {
+        Ok((server, tunnel, upstream)) => {
             if let Some(record) = &mut accounting.record {
-                record.upstream = Some(name);
+                record.upstream = Some(server.name.clone());
             }
+            let ip = context.group.floating_ip();
+            let session = table.session(route, server, context.client.ip(), ip);
+
             // Unlike an HTTP upgrade, this relay starts without leftover bytes of a handshake.
             let relay = Relay::new(&tunnel, (client, Bytes::new()), (upstream, Bytes::new()));
             // The tunnel moves to a small task of its own. The present task has memory reserved for
             // serving HTTP, which its end frees.
-            tokio::task::spawn_local(run((relay, tunnel), accounting));
+            tokio::task::spawn_local(run((relay, tunnel), session, accounting));
         }
         Err(error) => {
             // The warning is rate-limited for each route.
@@ -142,12 +155,12 @@ fn sample(is_connected: bool, began: Instant) -> RequestSample {
 /// `choose` applies `selection`, the route's upstreams and balancing, and skips those in `tried`.
 /// It needs the client's address for `ip_hash`, and `turns` for round robin. If all attempts fail,
 /// the last one's error is returned.
-async fn connect(
+async fn connect<'a>(
     core: &Core,
     context: &Context,
-    table: &RoutingTable,
-    route: &TcpRoute,
-) -> Result<(UpstreamName, Tunnel, Stream), TcpError> {
+    table: &'a RoutingTable,
+    route: &'a TcpRoute,
+) -> Result<(&'a Upstream, Tunnel, Stream), TcpError> {
     // A full node admits a new connection only provisionally. `confirm` makes room by closing a
     // connection of a client that has more, and fails if it cannot.
     if !core.admission.confirm(&context.guard.permit.share) {
@@ -157,18 +170,26 @@ async fn connect(
     // The floating IP determines which site's upstreams are preferred.
     let ip = context.group.floating_ip();
 
+    let writer = if route.spec.primary_only {
+        Some(
+            Box::pin(table.writer(route))
+                .await
+                .ok_or(TcpError::NoWriter)?,
+        )
+    } else {
+        None
+    };
+    let hash_key = context.address.as_bytes();
+    let next = |tried: &[_]| match writer {
+        Some(writer) => tried.is_empty().then_some(writer),
+        None => choose(table, &route.selection, ip, hash_key, tried, &core.turns),
+    };
+
     let mut tried = Vec::new();
     let mut full = None;
     let mut error = TcpError::NoUpstream;
     while tried.len() < ATTEMPTS_MAX
-        && let Some(upstream) = choose(
-            table,
-            &route.selection,
-            ip,
-            context.address.as_bytes(),
-            &tried,
-            &core.turns,
-        )
+        && let Some(upstream) = next(&tried)
     {
         let began = Instant::now();
         let result = attempt(core, context, route, upstream).await;
@@ -190,7 +211,7 @@ async fn connect(
         }
 
         match result {
-            Ok((tunnel, stream)) => return Ok((upstream.name.clone(), tunnel, stream)),
+            Ok((tunnel, stream)) => return Ok((upstream, tunnel, stream)),
             Err(failure) => error = failure,
         }
         tried.push(upstream.name.clone());
@@ -256,10 +277,21 @@ async fn attempt(
     clippy::manual_async_fn,
     reason = "the future must not store its arguments twice"
 )]
-fn run(mut parts: (Relay, Tunnel), accounting: Accounting) -> impl Future<Output = ()> {
+fn run(
+    mut parts: (Relay, Tunnel),
+    mut session: Session,
+    accounting: Accounting,
+) -> impl Future<Output = ()> {
     async move {
         let (relay, tunnel) = &mut parts;
-        let ended = tunnel.carry(relay).await;
+
+        // The rules come first, so that a deposed server gets no further byte.
+        let revoked = pin!(session.revoked());
+        let ended = tokio::select! {
+            biased;
+            () = poll_on_wake(revoked) => EndReason::UpstreamLost,
+            ended = tunnel.carry(relay) => ended,
+        };
 
         // An orderly close would pass a broken stream off as complete.
         if ended != EndReason::Closed {

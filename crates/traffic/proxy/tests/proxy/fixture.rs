@@ -207,7 +207,7 @@ pub(crate) struct TestProxy {
     pub(crate) floating: SocketAddr,
     pub(crate) authority: Arc<FakeLease>,
     pub(crate) book: Arc<FakeRoomStore>,
-    state: State,
+    pub(crate) state: State,
     pub(crate) log: tempfile::NamedTempFile,
 }
 

@@ -14,8 +14,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use twinsite_model::Verdict;
 use twinsite_model::spec::{HumanDuration, ProxyProtocol, UpstreamProtocol};
+use twinsite_model::state::writer::{NewClients, WriterOrder};
+use twinsite_model::{BootTime, ClusterSpec, Verdict};
 use twinsite_proxy::{CloseMode, OwnNetworks, RouteTraffic};
 use twinsite_test_support::until;
 
@@ -130,34 +131,123 @@ async fn an_upstream_learns_the_client_by_the_proxy_protocol() {
     );
 }
 
+async fn assert_works(mut stream: TcpStream) {
+    stream.write_all(b"works").await.unwrap();
+    stream.shutdown().await.unwrap();
+    assert_eq!(rest(&mut stream).await.unwrap(), b"works");
+}
+
+/// Returns a proxy with one route to the servers `one` and `two`.
+async fn two_servers(primary_only: bool) -> TestProxy {
+    let upstreams = [("one", server("one").await), ("two", server("two").await)];
+    let route = json!({ "upstreams": ["one", "two"], "primary_only": primary_only });
+    let mut proxy = proxy_with(&upstreams, &[route]).await;
+    proxy.change(|spec, _| spec.floating_ips[0].ports.push(spec.tcp_routes[0].port));
+    proxy
+}
+
+/// Sends new clients to a server until a time of the boot clock, and deposes the others.
+fn set_writer(proxy: &TestProxy, writer: &str, until: Duration) {
+    let all = &proxy.state.spec.as_ref().unwrap().upstreams;
+    let others = all.iter().filter(|it| it.name.as_str() != writer);
+    let order = WriterOrder {
+        new_clients: NewClients::Connect {
+            upstream: writer.parse().unwrap(),
+            until: BootTime(until),
+        },
+        deposed: others.map(|it| it.address.clone()).collect(),
+    };
+    proxy
+        .proxy
+        .set_writers([("tcp0".parse().unwrap(), order)].into());
+}
+
 #[tokio::test]
-async fn only_a_route_for_a_primary_closes_working_connections_and_fails_closed() {
-    for primary_only in [false, true] {
-        let upstreams = [("one", server("one").await), ("two", server("two").await)];
-        let mut proxy = proxy_with(
-            &upstreams,
-            &[json!({ "upstreams": ["one", "two"], "primary_only": primary_only })],
-        )
-        .await;
-        let mut early = connect(&proxy, "one").await;
-        proxy.set_verdict("one", Verdict::Unhealthy);
-        connect(&proxy, "two").await;
-        proxy.set_verdict("two", Verdict::Unhealthy);
+async fn an_ordinary_route_keeps_working_connections_and_fails_open() {
+    let mut proxy = two_servers(false).await;
+    let early = connect(&proxy, "one").await;
+    proxy.set_verdict("one", Verdict::Unhealthy);
+    connect(&proxy, "two").await;
 
-        if primary_only {
-            assert_eq!(rest(&mut early).await, Err(ErrorKind::ConnectionReset));
-            assert!(is_reset(&proxy).await);
-            proxy.set_verdict("two", Verdict::Unknown);
-            assert!(is_reset(&proxy).await);
-            proxy.set_verdict("one", Verdict::Healthy);
-        }
+    proxy.set_verdict("two", Verdict::Unhealthy);
+    connect(&proxy, "one").await;
+    assert_works(early).await;
+}
 
-        let mut open = connect(&proxy, "one").await;
-        let stream = if primary_only { &mut open } else { &mut early };
-        stream.write_all(b"works").await.unwrap();
-        stream.shutdown().await.unwrap();
-        assert_eq!(rest(stream).await.unwrap(), b"works");
+#[tokio::test]
+async fn only_the_orders_give_a_writer_clients_and_take_them() {
+    let mut proxy = two_servers(true).await;
+    set_writer(&proxy, "two", Duration::MAX);
+    let mut deposed = connect(&proxy, "two").await;
+
+    set_writer(&proxy, "one", Duration::MAX);
+    assert_eq!(rest(&mut deposed).await, Err(ErrorKind::ConnectionReset));
+    let kept = connect(&proxy, "one").await;
+
+    proxy.judge("one", Verdict::Unhealthy);
+    set_writer(&proxy, "one", Duration::ZERO);
+    assert!(is_reset(&proxy).await);
+    assert_works(kept).await;
+}
+
+#[tokio::test]
+async fn a_former_process_counts_until_it_has_left_a_deposed_or_removed_server() {
+    let mut proxy = two_servers(true).await;
+    let adopted = proxy.proxy.adopt_tunnel(&("one".parse().unwrap(), None));
+    set_writer(&proxy, "one", Duration::MAX);
+    assert!(!proxy.proxy.uses_deposed());
+
+    set_writer(&proxy, "two", Duration::MAX);
+    assert!(proxy.proxy.uses_deposed());
+    proxy.change(|spec, _| drop(spec.tcp_routes[0].upstreams.remove(0)));
+    assert!(proxy.proxy.uses_deposed());
+
+    drop(adopted);
+    assert!(!proxy.proxy.uses_deposed());
+}
+
+#[tokio::test]
+async fn a_session_ends_when_any_of_its_parts_leaves_the_specification() {
+    let edits: [fn(&mut ClusterSpec); 6] = [
+        |spec| spec.upstreams[0].address = reserved_address().to_string(),
+        |spec| drop(spec.tcp_routes[0].upstreams.remove(0)),
+        |spec| spec.tcp_routes.clear(),
+        |spec| spec.tcp_routes[0].port = 1,
+        |spec| spec.floating_ips[0].ports = vec![1],
+        |spec| spec.tcp_routes[0].client_ips = vec!["10.0.0.0/8".parse().unwrap()],
+    ];
+    for edit in edits {
+        let mut proxy = two_servers(false).await;
+        let mut session = connect(&proxy, "one").await;
+        proxy.change(|spec, _| edit(spec));
+        assert_eq!(rest(&mut session).await, Err(ErrorKind::ConnectionReset));
     }
+}
+
+#[tokio::test]
+async fn a_session_outlasts_a_new_name_of_its_server() {
+    let mut proxy = two_servers(false).await;
+    let session = connect(&proxy, "one").await;
+    proxy.change(|spec, _| {
+        spec.upstreams[0].name = "new".parse().unwrap();
+        spec.tcp_routes[0].upstreams[0] = "new".parse().unwrap();
+    });
+    assert_works(session).await;
+}
+
+#[tokio::test]
+async fn a_client_outside_client_ips_reaches_no_server() {
+    let mut proxy = two_servers(false).await;
+    proxy.change(|spec, _| spec.tcp_routes[0].client_ips = vec!["10.0.0.0/8".parse().unwrap()]);
+    assert!(is_reset(&proxy).await);
+
+    proxy.change(|spec, _| {
+        spec.tcp_routes[0]
+            .client_ips
+            .push("127.0.0.0/8".parse().unwrap());
+    });
+    connect(&proxy, "one").await;
+    assert_eq!(proxy.proxy.request_totals()[0]["tcp0"].requests, 1);
 }
 
 #[tokio::test]

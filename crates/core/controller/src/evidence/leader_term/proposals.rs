@@ -32,6 +32,8 @@ pub(crate) enum Subject {
     Redis,
     Incarnation(NodeId),
     Verdicts,
+    /// The writers of TCP routes.
+    Writers,
     /// The announced addresses.
     Announced,
     /// The end of a pause.

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    BootTime, FloatingIpName, OperationId, ProviderCallId, Revision, State, Step, Timing, Token,
+    BootTime, FloatingIpName, OperationId, ProviderCallId, Revision, RouteName, State, Step,
+    Timing, Token,
 };
 
 /// The parts of the state that have timeouts, each with the time at which this leader first saw its
@@ -18,6 +19,8 @@ pub(crate) struct StateTimeline {
     provider_calls: BTreeMap<FloatingIpName, (ProviderCallProgress, BootTime)>,
     /// State of the managed Redis, and the time of its last change.
     redis: (RedisSwitchProgress, BootTime),
+    /// The choice of each route's writer.
+    writers: BTreeMap<RouteName, (Revision, BootTime)>,
     removed_node_count: usize,
     /// Time at which this leader last saw that a node was removed.
     pub(crate) last_removal: Option<BootTime>,
@@ -38,6 +41,7 @@ impl StateTimeline {
             steps: BTreeMap::new(),
             provider_calls: BTreeMap::new(),
             redis: (RedisSwitchProgress::default(), now),
+            writers: BTreeMap::new(),
             removed_node_count: 0,
             last_removal: None,
             revisions: [(now, Revision(0)); 2],
@@ -69,6 +73,23 @@ impl StateTimeline {
         if redis != self.redis.0 {
             self.redis = (redis, now);
         }
+
+        self.writers.retain(|route, (chosen, _)| {
+            state
+                .writers
+                .get(route)
+                .is_some_and(|it| it.chosen == *chosen)
+        });
+        for (route, writer) in state.writers.iter().filter(|(_, it)| !it.is_active) {
+            self.writers
+                .entry(route.clone())
+                .or_insert((writer.chosen, now));
+        }
+    }
+
+    /// Returns the time at which this leader first saw the choice of a writer that is not active.
+    pub(crate) fn writer_chosen_at(&self, route: &RouteName) -> Option<BootTime> {
+        self.writers.get(route).map(|(_, at)| *at)
     }
 
     /// Records that an address has a new owner.

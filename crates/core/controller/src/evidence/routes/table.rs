@@ -23,8 +23,9 @@ pub(crate) struct RouteTable {
     pools: Vec<Pool>,
     /// The pool of each route; `None` for a route with files.
     routes: BTreeMap<RouteId, Option<usize>>,
-    /// The pools by their first upstream. A pool can fail only if that upstream does.
-    pools_by_first: BTreeMap<UpstreamName, Vec<usize>>,
+    /// The pools by their first upstream. A pool can fail only if that upstream does. A pool with
+    /// a writer is listed under each upstream, because it fails with any writer.
+    pools_by_upstream: BTreeMap<UpstreamName, Vec<usize>>,
     /// The port of each TCP route.
     tcp_ports: BTreeMap<RouteId, u16>,
     /// The ports at which a TCP route takes every connection.
@@ -79,15 +80,18 @@ impl RouteTable {
         is_primary_only: bool,
         routes: Vec<RouteId>,
     ) {
-        let Some(first) = upstreams.first() else {
+        if upstreams.is_empty() {
             return;
-        };
+        }
 
         let id = self.pools.len();
-        self.pools_by_first
-            .entry(first.clone())
-            .or_default()
-            .push(id);
+        let watched = if is_primary_only { upstreams.len() } else { 1 };
+        for upstream in &upstreams[..watched] {
+            self.pools_by_upstream
+                .entry(upstream.clone())
+                .or_default()
+                .push(id);
+        }
         self.routes
             .extend(routes.iter().map(|route| (route.clone(), Some(id))));
         self.pools.push(Pool {
@@ -104,11 +108,8 @@ impl RouteTable {
         self.pools.get(id)
     }
 
-    pub(super) fn pools_starting_with(
-        &self,
-        upstream: &UpstreamName,
-    ) -> impl Iterator<Item = &Pool> {
-        let ids = self.pools_by_first.get(upstream).into_iter().flatten();
+    pub(super) fn pools_watching(&self, upstream: &UpstreamName) -> impl Iterator<Item = &Pool> {
+        let ids = self.pools_by_upstream.get(upstream).into_iter().flatten();
         ids.map(|id| &self.pools[*id])
     }
 

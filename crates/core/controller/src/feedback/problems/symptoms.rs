@@ -77,7 +77,7 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     // which one has failed. A possible database replica is omitted, because only the primary passes
     // the probe.
     let has_failed = |name: &&UpstreamName| {
-        view.state.verdict(name) == Verdict::Unhealthy && !view.spec.may_be_replica(name)
+        view.state.verdict(name) == Verdict::Unhealthy && !view.state.has_other_role(name)
     };
     let of_tcp: Vec<_> = view
         .index

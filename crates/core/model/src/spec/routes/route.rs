@@ -28,7 +28,7 @@ pub enum Balance {
     RoundRobin,
     /// The upstream with the fewest requests and tunnels from this node.
     LeastConn,
-    /// The first healthy upstream, in the order written.
+    /// The first healthy upstream, in the order written. The owner's site comes first, unless the route has `all_sites`.
     First,
 }
 
@@ -90,6 +90,9 @@ pub struct RouteSpec {
     /// The load balancing method.
     #[serde(default)]
     pub balance: Balance,
+    /// Whether `balance` chooses among the upstreams of all sites. By default, the owner's site comes first.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_sites: bool,
     /// The text that `ip_hash` hashes in place of the client's address, as in `{header.X-User}`. The address is used if the text is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash_key: Option<Template>,
@@ -215,6 +218,7 @@ impl RouteSpec {
             error_pages: Vec::new(),
             upstreams: Vec::new(),
             balance: Balance::default(),
+            all_sites: false,
             hash_key: None,
             room_query: None,
             room_path: None,

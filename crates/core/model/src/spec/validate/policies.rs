@@ -62,13 +62,13 @@ fn check_health(health: &HealthSpec, findings: &mut Findings) {
         port: health.port,
         protocol: None,
         status: health.status.clone(),
+        interval: Some(health.interval),
+        timeout: Some(health.timeout),
+        rise: Some(health.rise),
+        fall: Some(health.fall),
     };
     super::probes::check("health", health.probe, &written, findings);
 
-    findings.duration("health.interval", health.interval, 50 * MS..=HOUR);
-    findings.duration("health.timeout", health.timeout, 10 * MS..=5 * MINUTE);
-    findings.number("health.rise", health.rise.into(), 1..=100);
-    findings.number("health.fall", health.fall.into(), 1..=100);
     findings.number("health.eject_after", health.eject_after.into(), 0..=10_000);
     findings.duration("health.eject_for", health.eject_for, 100 * MS..=HOUR);
     findings.duration(

@@ -4,7 +4,7 @@
 //! the others send a request. Each check adds *findings*: the path of a key in `cluster.toml`, its
 //! problem, and the remedy.
 
-use super::findings::Findings;
+use super::findings::{Findings, HOUR, MINUTE, MS};
 use super::syntax::{host_and_port, path_pattern};
 use crate::spec::values::host_name::is_host_name;
 use crate::spec::{ProbeKind, ProbeOverrides, UpstreamProtocol};
@@ -84,5 +84,17 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
     {
         let remedy = "remove `path`, `host` and `status`, or write `probe = \"http\"`";
         findings.add(key("probe"), "a `tcp` probe sends no request", remedy);
+    }
+
+    if let Some(interval) = probe.interval {
+        findings.duration(key("interval"), interval, 50 * MS..=HOUR);
+    }
+    if let Some(timeout) = probe.timeout {
+        findings.duration(key("timeout"), timeout, 10 * MS..=5 * MINUTE);
+    }
+    for (field, count) in [("rise", probe.rise), ("fall", probe.fall)] {
+        if let Some(count) = count {
+            findings.number(key(field), count.into(), 1..=100);
+        }
     }
 }

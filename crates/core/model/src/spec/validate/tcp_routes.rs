@@ -18,6 +18,8 @@ use std::net::SocketAddr;
 
 /// Maximum number of TCP routes. Each new connection searches them.
 const TCP_ROUTES_MAX: usize = 100;
+/// Maximum number of a route's `client_ips`. Each new connection searches them.
+const CLIENT_IPS_MAX: usize = 256;
 /// Maximum length of an ALPN protocol (RFC 7301 section 3.1).
 const ALPN_BYTES_MAX: usize = 255;
 
@@ -37,6 +39,11 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         let key = |field| key("tcp_route", index, &route.name, field);
         // Server names have the syntax of an HTTP route's hosts, including wildcards.
         check_hosts(&key("server_names"), &route.server_names, findings);
+        findings.count(
+            &key("client_ips"),
+            route.client_ips.len(),
+            0..=CLIENT_IPS_MAX,
+        );
         findings.duration(key("connect_timeout"), route.connect_timeout, MS..=MINUTE);
         findings.duration(key("idle_timeout"), route.idle_timeout, SECOND..=365 * DAY);
 
@@ -182,7 +189,7 @@ fn condition_problem(spec: &ClusterSpec, index: usize, route: &TcpRouteSpec) -> 
         Some((
             "alpn",
             "a protocol has 1 to 255 bytes".to_owned(),
-            "write names such as `stun.turn`",
+            "write names such as `mqtt`",
         ))
     } else {
         let earlier = spec.tcp_routes[..index].iter().find(covers)?;
@@ -273,7 +280,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             && takes_browsers
             && !spec.routes.is_empty()
         {
-            let remedy = "write a name of its own in `server_names`, or its protocol in `alpn`";
+            let remedy = "write a name of its own in `server_names`";
             findings.add(
                 key("server_names"),
                 "it also takes the HTTPS clients of the [[route]] sections",
@@ -325,6 +332,18 @@ mod tests {
             .map(|finding| finding.to_string())
             .filter(|line| line.contains("tcp"));
         all.collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn a_database_may_run_at_the_witness_with_its_own_timings() {
+        let mut spec = crate::samples::spec_with_database();
+        assert_eq!(validate::check(&spec), []);
+
+        spec.upstreams.last_mut().unwrap().health.fall = Some(0);
+        spec.tcp_routes[0].client_ips = spec.tcp_routes[0].client_ips.repeat(257);
+        let errors = format!("{:?}", validate::check(&spec));
+        assert!(errors.contains("(two).health.fall"), "{errors}");
+        assert!(errors.contains("(db).client_ips"), "{errors}");
     }
 
     #[test]

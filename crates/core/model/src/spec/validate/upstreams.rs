@@ -1,6 +1,5 @@
 //! Validates each `[[upstream]]`: a server behind the proxy. A *dynamic* one stands for every
-//! address of its host name. A *site* is a datacentre. A *witness* site only votes, and serves no
-//! traffic.
+//! address of its host name. A *site* is a datacentre. The nodes of a *witness* site only vote.
 //!
 //! One `h2c` upstream may share the address of an `http` upstream, because some servers take gRPC
 //! and REST at one port. A TCP upstream may share any address, so that two routes can *probe*
@@ -88,10 +87,15 @@ fn check_upstream(
             format!("there is no site `{}`", upstream.site),
             "write the name of a [[site]], or add it",
         ),
-        Some(site) if site.witness => findings.add(
+        Some(site) if site.witness && spec.media.enabled && !upstream.is_tcp() => findings.add(
             key("site"),
-            format!("`{}` is a witness site: it serves no traffic", site.name),
-            "write the site at which the upstream runs",
+            format!("`{}` is a witness site: it gets no media", site.name),
+            "run the instance at a serving site, or write `enabled = false` under [media]",
+        ),
+        Some(site) if site.witness && upstream.dynamic => findings.add(
+            key("dynamic"),
+            format!("`{}` is a witness site: it resolves no names", site.name),
+            "write an [[upstream]] for each address",
         ),
         Some(_) => {}
     }

@@ -32,11 +32,6 @@ pub(crate) fn upstreams_text(state: &v1::State) -> String {
     }
 
     for upstream in &state.upstreams {
-        let verdict = if upstream.not_primary {
-            "not primary"
-        } else {
-            format::verdict(upstream.verdict())
-        };
         let since = format::ago(upstream.since_ms);
 
         // Without the leader, the evidence is that of the last change of the verdict.
@@ -53,7 +48,7 @@ pub(crate) fn upstreams_text(state: &v1::State) -> String {
             &*upstream.name,
             &upstream.site,
             &upstream.address,
-            verdict,
+            &verdict_text(upstream),
             &since,
             &announcement(upstream),
             &evidence,
@@ -61,6 +56,22 @@ pub(crate) fn upstreams_text(state: &v1::State) -> String {
     }
 
     table.to_string()
+}
+
+/// Returns the verdict, with the server's role in a database.
+fn verdict_text(upstream: &v1::UpstreamState) -> String {
+    let verdict = format::verdict(upstream.verdict());
+    if !upstream.writer_of.is_empty() {
+        format!("{verdict}, writer")
+    } else if upstream.claims_primary {
+        format!("{verdict}, unused primary")
+    } else if upstream.not_primary {
+        "not primary".to_owned()
+    } else if upstream.not_replica {
+        "not replica".to_owned()
+    } else {
+        verdict.to_owned()
+    }
 }
 
 /// Groups the observers by their result: `good (answers): gra-1 gra-2`. Lines in another format are
@@ -90,6 +101,9 @@ pub(crate) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
         "verdict": format::verdict(upstream.verdict()),
         "tcp": upstream.tcp,
         "not_primary": upstream.not_primary,
+        "not_replica": upstream.not_replica,
+        "writer_of": upstream.writer_of,
+        "claims_primary": upstream.claims_primary,
         "since_ms": upstream.since_ms,
         "evidence": upstream.evidence,
         "evidence_age_ms": upstream.evidence_age_ms,

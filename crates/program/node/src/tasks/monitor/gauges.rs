@@ -140,7 +140,7 @@ fn write_upstreams(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
     for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
         // In a route that uses only a primary server, the replicas normally count as unhealthy. All
         // their series are zero, so that they raise no alert.
-        let is_replica = state.is_not_primary(&upstream.name);
+        let has_other_role = state.has_other_role(&upstream.name);
         let agreed = state.verdict(&upstream.name);
         for verdict in [
             Verdict::Healthy,
@@ -157,7 +157,7 @@ fn write_upstreams(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
             page.line(
                 "twinsite_upstream_verdict",
                 &labels,
-                u64::from(!is_replica && agreed == verdict),
+                u64::from(!has_other_role && agreed == verdict),
             );
         }
     }

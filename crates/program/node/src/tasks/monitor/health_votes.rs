@@ -173,6 +173,7 @@ mod tests {
                 healthy: !gone,
                 gone,
                 failure: None,
+                streak: None,
                 may_be_busy: false,
                 is_host_silent: false,
                 detail: String::new(),

@@ -19,9 +19,11 @@ use crate::tasks::exclusions::follow_stored;
 use crate::tasks::shared::NodeShared;
 use futures_util::future::join;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use twinsite_model::state::writer::WRITER_PATIENCE;
 use twinsite_model::{Incarnation, NodeId, State};
 use twinsite_node_config::known_spec::KnownSpec;
 use twinsite_node_config::service_manager;
@@ -203,6 +205,7 @@ impl Predecessor {
     async fn carry(&self, host: &HostRelay) {
         let mut node = None;
         let mut spec_time = None;
+        let mut reviewed_at = Instant::now();
 
         while self.connections() > 0 || host.relay.is_needed() {
             host.proxy.close_kept(|_, age| age > host.limit).await;
@@ -212,16 +215,30 @@ impl Predecessor {
                 .metadata()
                 .and_then(|file| file.modified())
                 .ok();
-            if std::mem::replace(&mut spec_time, modified) != modified
+            let known_time = std::mem::replace(&mut spec_time, modified);
+            if known_time != modified
                 && let Some(known) = KnownSpec::read(&self.data)
             {
                 host.configure(&known.spec);
+
+                // The first file is this process's own, and may be older than the proxy's table.
+                if known_time.is_some() {
+                    host.proxy.end_sessions_outside(Arc::new(known.spec));
+                }
             }
 
             node = timeout(REPORT_TIMEOUT, self.report(host, node))
                 .await
                 .ok()
                 .flatten();
+
+            // Only a running node knows whether a database's server is still the writer.
+            if node.is_some() {
+                reviewed_at = Instant::now();
+            } else if reviewed_at.elapsed() >= WRITER_PATIENCE {
+                host.proxy.give_up_writers();
+            }
+
             sleep(if node.is_some() {
                 REPORT_INTERVAL
             } else {

@@ -146,7 +146,12 @@ fn review(
     let node = &shared.node;
     let is_current = node.quorum.is_known::<TokioRuntime>(&timing(&node.raft));
     if !is_current {
-        return Response::Close(Vec::new());
+        // The orders for writers hold without a quorum too.
+        let places = tunnels
+            .into_iter()
+            .map(|(place, _)| TunnelPlace::from(place));
+        let deposed = places.filter(|(upstream, _)| host.proxy.is_deposed(upstream));
+        return Response::Close(deposed.map(Place::from).collect());
     }
 
     let close = adopt(host, adopted, tunnels);
@@ -189,7 +194,8 @@ fn adopt(
         }
 
         // No tunnel is adopted if the upstream has left the specification.
-        if tunnels.first().is_none_or(AdoptedTunnel::must_close) {
+        if tunnels.first().is_none_or(AdoptedTunnel::must_close) || host.proxy.is_deposed(&place.0)
+        {
             closing.push(place.clone().into());
         }
         adopted.insert(place, tunnels);

@@ -10,6 +10,7 @@ use super::probe_model::Health;
 use super::process_start::ProcessStart;
 use super::proxy;
 use super::rooms::Rooms;
+use super::writers::SimWriterHost;
 use crate::cluster::managed::servers::{HostRedis, LocalRedisControl};
 use crate::runtime::{Executor, JoinHandle, Raft, SimRuntime};
 use parking_lot::Mutex;
@@ -19,10 +20,11 @@ use twinsite_cluster_tasks::{
     Arrivals, BootstrapInput, ClientTraffic, ExternalProber, FloatingIpDeps, HostNetwork,
     LocalRedisStatus, NodeContext, NodeHooks, PathMonitor, PermitIssuer, ProbeSource,
     ProviderStatusMap, ReloadRefusal, ReportBuilder, ShutdownCause, StaleConnections,
-    StateReconciler, TaskInputs, admit_reload, shut_down,
+    StateReconciler, TaskInputs, admit_reload, follow_writers, shut_down,
 };
 use twinsite_consensus::{AsyncRuntime, Disk, RaftStartError, StateChange};
 use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::state::writer::WriterOrders;
 use twinsite_model::{ClusterSpec, NodeName, State, Token};
 
 /// The handles of a running node.
@@ -31,6 +33,7 @@ pub(crate) struct NodeHandles {
     pub(crate) context: Arc<SimContext>,
     pub(crate) rooms: Rooms,
     pub(crate) prober: Arc<ExternalProber>,
+    pub(crate) writer_orders: Arc<Mutex<WriterOrders>>,
     traffic: Option<ClientTraffic>,
     releasing: CancellationToken,
     reconciler: Arc<Mutex<Option<JoinHandle<()>>>>,
@@ -93,6 +96,7 @@ pub(crate) async fn begin(
         context,
         rooms,
         prober,
+        writer_orders: Arc::default(),
         traffic,
         releasing,
         reconciler,
@@ -119,6 +123,8 @@ pub(crate) async fn begin(
     {
         drop(SimRuntime::spawn(task));
     }
+    start_writer_task(&start, &handles);
+
     let sessions = handles.rooms.sessions.clone();
     let handlers = MessageHandlers {
         inbound: raft.inbound(),
@@ -196,6 +202,21 @@ fn task_inputs(
             is_older: start.has_older_reports,
         },
     }
+}
+
+fn start_writer_task(start: &ProcessStart, handles: &NodeHandles) {
+    if handles.traffic.is_none() || start.spec.tcp_routes.is_empty() {
+        return;
+    }
+
+    let host = SimWriterHost {
+        health: start.sight.observed_health(),
+        orders: Arc::clone(&handles.writer_orders),
+    };
+    drop(SimRuntime::spawn(follow_writers(
+        Arc::clone(&handles.context),
+        host,
+    )));
 }
 
 /// Starts the role reconciler for the local Redis server and the permit issuer for the local

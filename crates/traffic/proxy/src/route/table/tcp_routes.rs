@@ -33,10 +33,7 @@ impl TcpRoute {
                 .iter()
                 .map(|name| HostPattern::new(name))
                 .collect(),
-            selection: Selection {
-                is_primary_only: spec.primary_only,
-                ..selection
-            },
+            selection,
             stats,
             failure_log: LogThrottle::new(),
         }

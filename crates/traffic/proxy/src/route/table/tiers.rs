@@ -14,12 +14,19 @@ pub(super) struct UpstreamSet {
     positions: Arc<BTreeMap<usize, usize>>,
     /// Members by verdict and site, in the order of their positions. No entry is empty.
     tiers: BTreeMap<Verdict, BTreeMap<SiteName, Arc<Vec<usize>>>>,
+    /// With `all_sites`, the one site under which all members are listed.
+    common_site: Option<SiteName>,
     /// Whether the members have different weights.
     pub(super) is_uneven: bool,
 }
 
 impl UpstreamSet {
-    pub(super) fn new(members: &[usize], upstreams: &[Upstream], verdicts: &[Verdict]) -> Self {
+    pub(super) fn new(
+        members: &[usize],
+        upstreams: &[Upstream],
+        verdicts: &[Verdict],
+        all_sites: bool,
+    ) -> Self {
         let positions = Arc::new(members.iter().copied().zip(0..).collect());
         let is_uneven = members
             .windows(2)
@@ -27,6 +34,10 @@ impl UpstreamSet {
         let mut set = Self {
             positions,
             tiers: BTreeMap::new(),
+            common_site: members
+                .first()
+                .filter(|_| all_sites)
+                .map(|first| upstreams[*first].site.clone()),
             is_uneven,
         };
         for member in members {
@@ -37,6 +48,7 @@ impl UpstreamSet {
     }
 
     fn tier_mut(&mut self, verdict: Verdict, site: &SiteName) -> &mut Vec<usize> {
+        let site = self.common_site.as_ref().unwrap_or(site);
         Arc::make_mut(
             self.tiers
                 .entry(verdict)
@@ -71,12 +83,16 @@ impl UpstreamSet {
         self.positions.keys().copied()
     }
 
-    /// Returns the members with a verdict, by site.
-    pub(super) fn with_verdict(
-        &self,
+    /// Returns the tiers of a verdict, in the order of `sites`.
+    pub(super) fn with_verdict<'a>(
+        &'a self,
         verdict: Verdict,
-    ) -> Option<&BTreeMap<SiteName, Arc<Vec<usize>>>> {
-        self.tiers.get(&verdict)
+        sites: &'a [SiteName],
+    ) -> impl Iterator<Item = &'a [usize]> {
+        let by_site = self.tiers.get(&verdict);
+        sites
+            .iter()
+            .filter_map(move |site| by_site?.get(site).map(|tier| tier.as_slice()))
     }
 
     /// Whether every member is unhealthy.

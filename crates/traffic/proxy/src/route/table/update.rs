@@ -19,9 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use twinsite_connector::ConnectTarget;
-use twinsite_model::spec::{RouteSpec, TcpRouteSpec, UpstreamSpec};
+use twinsite_model::spec::{FloatingIpSpec, RouteSpec, TcpRouteSpec, UpstreamSpec};
 use twinsite_model::state::shared_map::changed_keys;
-use twinsite_model::{ClusterSpec, RouteName, State, UpstreamName, Verdict, rendezvous};
+use twinsite_model::{ClusterSpec, RouteName, SiteName, State, UpstreamName, Verdict, rendezvous};
 
 /// The statistics of routes and upstreams. They outlive tables.
 #[derive(Debug, Default)]
@@ -76,9 +76,9 @@ impl RoutingTable {
             let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
 
             // Requests at the node's own addresses use the order of the first floating IP.
-            table.default_order = state.site_preference(ips.clone().next());
+            table.default_order = site_order(state, ips.clone().next());
             table.site_orders = Arc::new(
-                ips.map(|ip| (ip.name.clone(), state.site_preference(Some(ip))))
+                ips.map(|ip| (ip.name.clone(), site_order(state, Some(ip))))
                     .collect(),
             );
         }
@@ -171,45 +171,54 @@ impl RoutingTable {
         // upstreams.
         let mut sets = Vec::new();
         let mut set_numbers = BTreeMap::new();
-        let mut selection = |names: &Vec<UpstreamName>, balance| {
-            let set = *set_numbers.entry(names.clone()).or_insert_with(|| {
-                let members: Vec<usize> = if names.is_empty() {
-                    spec.http_upstreams()
-                        .map(|upstream| index[&upstream.name])
-                        .collect()
-                } else {
-                    names
-                        .iter()
-                        .filter_map(|name| index.get(name).copied())
-                        .collect()
-                };
+        let mut selection = |names: &Vec<UpstreamName>, balance, all_sites| {
+            let set = *set_numbers
+                .entry((names.clone(), all_sites))
+                .or_insert_with(|| {
+                    let members: Vec<usize> = if names.is_empty() {
+                        spec.http_upstreams()
+                            .map(|upstream| index[&upstream.name])
+                            .collect()
+                    } else {
+                        names
+                            .iter()
+                            .filter_map(|name| index.get(name).copied())
+                            .collect()
+                    };
 
-                // Each upstream lists its sets, so that `with_verdicts` updates only those.
-                for member in &members {
-                    upstreams[*member].sets.push(sets.len());
-                }
-                sets.push(Arc::new(UpstreamSet::new(&members, &upstreams, &verdicts)));
-                sets.len() - 1
-            });
+                    // Each upstream lists its sets, so that `with_verdicts` updates only those.
+                    for member in &members {
+                        upstreams[*member].sets.push(sets.len());
+                    }
+                    sets.push(Arc::new(UpstreamSet::new(
+                        &members, &upstreams, &verdicts, all_sites,
+                    )));
+                    sets.len() - 1
+                });
 
             Selection {
                 set,
                 balance,
                 // A set is uneven if its members have different weights.
                 is_uneven: sets[set].is_uneven,
-                // `TcpRoute::new` sets this for a route with `primary_only`, which must avoid a
-                // database's replicas.
-                is_primary_only: false,
             }
         };
 
         let stats_of = |name: &RouteName| stats.routes.of(name.as_str(), stats.cores);
         let route = |of: &RouteSpec| {
-            Route::new(of, selection(&of.upstreams, of.balance), stats_of(&of.name))
+            Route::new(
+                of,
+                selection(&of.upstreams, of.balance, of.all_sites),
+                stats_of(&of.name),
+            )
         };
         let routes: Arc<[Route]> = spec.routes.iter().map(route).collect();
         let tcp_route = |of: &TcpRouteSpec| {
-            TcpRoute::new(of, selection(&of.upstreams, of.balance), stats_of(&of.name))
+            TcpRoute::new(
+                of,
+                selection(&of.upstreams, of.balance, of.all_sites),
+                stats_of(&of.name),
+            )
         };
         let tcp_routes = spec.tcp_routes.iter().map(tcp_route).collect();
 
@@ -232,6 +241,7 @@ impl RoutingTable {
             upstreams: upstreams.into(),
             routes,
             tcp_routes,
+            session_rules: self.session_rules.clone(),
             sets,
             limits: spec.proxy.clone(),
             health: spec.health.clone(),
@@ -249,6 +259,21 @@ impl RoutingTable {
 
     /// Builds the upstreams of a new specification, which belong to no set yet.
     fn rebuilt_upstreams(&self, spec: &ClusterSpec, stats: &TableStats) -> Vec<Upstream> {
+        // A TCP server keeps its counters under a new name, and a new address gets new counters.
+        let known = self.state.spec.as_ref();
+        let changes = known
+            .map(|it| it.tcp_server_changes(spec))
+            .unwrap_or_default();
+        let old_names: BTreeMap<_, _> = changes
+            .iter()
+            .filter_map(|(old, new)| Some((new.as_ref()?, old)))
+            .collect();
+        let same_server = |name: &UpstreamName| match old_names.get(name) {
+            Some(old) => self.upstream(old),
+            None if changes.contains_key(name) => None,
+            None => self.upstream(name),
+        };
+
         let upstream = |(index, of): (usize, &UpstreamSpec)| Upstream {
             index,
             name: of.name.clone(),
@@ -260,9 +285,7 @@ impl RoutingTable {
             idle_max: of.keep_alive_timeout.map_or(IDLE_MAX, |timeout| timeout.0),
             slots: of.connections_max.map(|max| {
                 // The semaphore is sized for one limit, so a changed limit gets a new one.
-                let former = self
-                    .upstream(&of.name)
-                    .and_then(|former| former.slots.clone());
+                let former = same_server(&of.name).and_then(|former| former.slots.clone());
                 former
                     .filter(|(former_max, _)| *former_max == max)
                     .unwrap_or_else(|| (max, Arc::new(Semaphore::new(max as usize))))
@@ -270,14 +293,21 @@ impl RoutingTable {
             // A database behind a `primary_only` route keeps its clients only while it is primary.
             may_be_replica: of.is_tcp() && spec.may_be_replica(&of.name),
             sets: Vec::new(),
-            load: self
-                .upstream(&of.name)
+            load: same_server(&of.name)
                 .map(|former| Arc::clone(&former.load))
                 .unwrap_or_default(),
             stats: stats.upstreams.of(of.name.as_str(), stats.cores),
         };
         spec.upstreams.iter().enumerate().map(upstream).collect()
     }
+}
+
+/// Returns all sites in the order of preference, with the witness sites last.
+fn site_order(state: &State, ip: Option<&FloatingIpSpec>) -> Vec<SiteName> {
+    let sites = state.spec.iter().flat_map(|spec| &spec.sites);
+    let mut order = state.site_preference(ip);
+    order.extend(sites.filter(|it| it.witness).map(|it| it.name.clone()));
+    order
 }
 
 /// Drops the statistics of the routes and upstreams that a new specification lacks.
@@ -370,6 +400,34 @@ mod tests {
         assert!(Arc::ptr_eq(&before.upstreams, &update.table.upstreams));
         assert!(Arc::ptr_eq(&before.routes, &update.table.routes));
         assert!(Arc::ptr_eq(&before.sets[1], &update.table.sets[1]));
+    }
+
+    #[test]
+    fn the_witness_comes_last_unless_a_route_has_all_sites() {
+        let mut state = state(3, &[&[2, 1, 0], &[2, 1, 0]]);
+        let spec = Arc::make_mut(state.spec.as_mut().unwrap());
+        spec.upstreams[2].site = spec
+            .sites
+            .iter()
+            .find(|it| it.witness)
+            .unwrap()
+            .name
+            .clone();
+        spec.routes[1].all_sites = true;
+        let tiers = |table: &RoutingTable, route: usize| -> Vec<Vec<usize>> {
+            table
+                .tiers(&table.routes[route].selection, None)
+                .map(Vec::from)
+                .collect()
+        };
+
+        let table = build(&state);
+        assert_eq!(tiers(&table, 0), [[0], [1], [2]]);
+        assert_eq!(tiers(&table, 1), [[2, 1, 0]]);
+
+        set_verdict(&mut state, 1, Verdict::Unhealthy);
+        let table = table.updated(&state, &TableStats::default()).table;
+        assert_eq!(tiers(&table, 1), [[2, 0]]);
     }
 
     proptest! {
