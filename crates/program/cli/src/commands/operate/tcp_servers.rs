@@ -22,7 +22,11 @@ impl TcpServer {
                     .upstreams
                     .iter()
                     .any(|it| it.as_str() == upstream.name);
-                is_listed && upstream.verdict() == v1::Verdict::Healthy
+                let is_writer = upstream.writer_of.contains(&route.name.to_string());
+
+                // An older cluster chooses no writer, and uses every healthy server.
+                let is_healthy = upstream.verdict() == v1::Verdict::Healthy;
+                is_writer || (is_listed && is_healthy && !upstream.claims_primary)
             });
             servers.extend(used.map(|upstream| Self {
                 name: upstream.name.clone(),
@@ -85,7 +89,7 @@ mod tests {
         let example = include_str!("../../../../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(example).unwrap();
         let route =
-            json!({ "name": "db", "port": 1, "upstreams": ["a", "b"], "primary_only": true });
+            json!({ "name": "db", "port": 1, "upstreams": ["a", "b", "c"], "primary_only": true });
         spec.tcp_routes = vec![serde_json::from_value(route).unwrap()];
 
         let upstream = |name: &str, site: &str, verdict: v1::Verdict| v1::UpstreamState {
@@ -97,6 +101,10 @@ mod tests {
         let upstreams = [
             upstream("a", "gra", v1::Verdict::Healthy),
             upstream("b", "sbg", v1::Verdict::Unhealthy),
+            v1::UpstreamState {
+                claims_primary: true,
+                ..upstream("c", "sbg", v1::Verdict::Healthy)
+            },
             upstream("web", "gra", v1::Verdict::Healthy),
         ];
         let left = |to: &str| -> Vec<_> {
