@@ -9,11 +9,11 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::{StatusCode, header};
 use instant_acme::{
-    Account, AccountCredentials, CertificateIdentifier, Error, ExternalAccountKey, Identifier,
+    Account, AccountCredentials, CertificateIdentifier, Error, ExternalAccountKey, Identifier, Key,
     NewAccount, NewOrder, Order, OrderStatus,
 };
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::Value;
 use std::time::Duration;
 use twinsite_model::WallTime;
@@ -39,6 +39,9 @@ pub(crate) struct Authority<'a> {
 
 impl<'a> Authority<'a> {
     /// Opens a session. It creates the account if the cluster has none, or has lost its key.
+    ///
+    /// An exposed key may be lost too: the authority may have replaced it, although the response or
+    /// the commit of the new key never arrived.
     pub(crate) async fn connect(
         cluster: &'a dyn ClusterLink,
         acme: &AcmeSpec,
@@ -50,6 +53,7 @@ impl<'a> Authority<'a> {
         if let Some(known) = cluster.state().acme.accounts.get(&spec.directory)
             && let Some(key) = cluster.find_key(&known.key, acme.retry_delay.0).await
             && let Ok(PrivateKeyDer::Pkcs8(key)) = key.der()
+            && !(known.is_key_exposed && is_unknown_key(&key, spec, &transport).await)
         {
             let account = builder
                 .from_parts(known.url.clone(), key, spec.directory.clone())
@@ -327,6 +331,22 @@ impl<'a> Authority<'a> {
             Err(error) => Err(self.error(&error)),
         }
     }
+}
+
+/// Whether the authority confirms that no account has this key (RFC 8555 section 7.3.1).
+async fn is_unknown_key(
+    der: &PrivatePkcs8KeyDer<'_>,
+    authority: &AuthoritySpec,
+    transport: &Transport,
+) -> bool {
+    let Ok(key) = Key::from_pkcs8_der(der.clone_key()) else {
+        return false;
+    };
+
+    let found = Account::builder_with_http(Box::new(transport.clone()))
+        .from_key((key, der.clone_key().into()), authority.directory.clone())
+        .await;
+    found.is_err_and(|error| has_type(&error, "accountDoesNotExist"))
 }
 
 fn renewal_id(certificate: &IssuedCertificate) -> Option<CertificateIdentifier<'static>> {

@@ -171,6 +171,39 @@ async fn a_withdrawal_replaces_the_account_key_and_a_failure_keeps_the_account()
 }
 
 #[tokio::test]
+async fn an_unconfirmed_key_change_replaces_the_account_only_if_it_happened() {
+    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    test.authority.state().overrides = vec![
+        (
+            "/first/new-order",
+            problem(400, "rejectedIdentifier", "not this name"),
+        ),
+        (
+            "/first/key-change",
+            problem(502, "serverInternal", "response lost"),
+        ),
+        (
+            "/first/find-account",
+            problem(500, "serverInternal", "try later"),
+        ),
+    ];
+    test.fail(1).await;
+    let withdrawal = Command::WithdrawCertificate {
+        serial: "a1".parse().unwrap(),
+        reason: String::new(),
+    };
+    test.cluster.apply(withdrawal).unwrap();
+    test.run_until(|test| test.authority_error().contains("response lost"))
+        .await;
+    assert_eq!(test.authority.state().count("/first/new-account"), 1);
+
+    test.authority.state().overrides[2].1 = problem(400, "accountDoesNotExist", "unknown key");
+    test.run_until(|test| test.authority_error().is_empty())
+        .await;
+    assert_eq!(test.authority.state().count("/first/new-account"), 2);
+}
+
+#[tokio::test]
 async fn a_lost_account_is_replaced_before_the_first_failure() {
     let mut test = IssuerTest::start("", Format::NEWEST).await;
     let acme = test

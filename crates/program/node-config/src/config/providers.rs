@@ -13,8 +13,17 @@ use twinsite_providers::{
 
 const OVH_ENDPOINT: &str = "https://eu.api.ovh.com/1.0";
 const OVH_TOKENS: &str = "https://www.ovh.com/auth/oauth2/token";
-/// The token endpoints of OVH's other regions, by the beginning of the API's URL.
-const OVH_REGIONAL_TOKENS: [(&str, &str); 2] = [
+/// The token endpoints of OVH's other regions and newer host names, by the beginning of the API's
+/// URL.
+const OVH_REGIONAL_TOKENS: [(&str, &str); 4] = [
+    (
+        "https://api.eu.ovhcloud.com/",
+        "https://auth.eu.ovhcloud.com/oauth2/token",
+    ),
+    (
+        "https://api.ca.ovhcloud.com/",
+        "https://auth.ca.ovhcloud.com/oauth2/token",
+    ),
     (
         "https://ca.api.ovh.com/",
         "https://ca.ovh.com/auth/oauth2/token",
@@ -273,6 +282,14 @@ mod tests {
     #[test]
     fn the_token_endpoint_follows_the_region() {
         for (keys, expected) in [
+            (
+                "endpoint = 'https://api.eu.ovhcloud.com/1.0'",
+                "https://auth.eu.ovhcloud.com/oauth2/token",
+            ),
+            (
+                "endpoint = 'https://api.ca.ovhcloud.com/1.0'",
+                "https://auth.ca.ovhcloud.com/oauth2/token",
+            ),
             (
                 "endpoint = 'https://ca.api.ovh.com/1.0'",
                 "https://ca.ovh.com/auth/oauth2/token",

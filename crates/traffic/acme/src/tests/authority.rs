@@ -48,6 +48,13 @@ impl MockState {
     }
 
     fn respond(&mut self, origin: &str, path: &str, payload: &Value) -> (u16, Value) {
+        // The search for a key's account has its own path here, because it creates no account.
+        let path = &*if payload["onlyReturnExisting"] == true {
+            path.replace("new-account", "find-account")
+        } else {
+            path.to_owned()
+        };
+
         self.paths.push(path.to_owned());
         if let Some((_, response)) = self.overrides.iter().find(|(at, _)| *at == path) {
             return response.clone();
@@ -77,7 +84,9 @@ impl MockState {
                     "keyChange": url("key-change"),
                 })
             }
-            "nonce" | "new-account" | "account" | "key-change" => json!({ "status": "valid" }),
+            "nonce" | "new-account" | "find-account" | "account" | "key-change" => {
+                json!({ "status": "valid" })
+            }
             "new-order" | "order" => {
                 json!({
                     "status": "pending",
