@@ -9,7 +9,11 @@ permissions:
 
 jobs:
   build:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     container: rust:1.95-bookworm
     steps:
@@ -20,7 +24,7 @@ jobs:
       - run: cargo xtask release
       - uses: actions/upload-artifact@v6
         with:
-          name: package
+          name: package-${{ runner.arch }}
           path: target/package
 
   publish:
@@ -31,8 +35,12 @@ jobs:
       contents: write
     steps:
       - uses: actions/download-artifact@v7
-        with:
-          name: package
+      - name: Gather the files of both architectures
+        run: |
+          for file in package-ARM64/*.profdata package-ARM64/*.cdx.json; do mv "$file" "${file/twinsite-/twinsite-arm64-}"; done
+          mv package-*/twinsite* .
+          rm --recursive package-*
+          sha256sum twinsite* > SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --generate-notes ./*
         env:
           GH_TOKEN: ${{ github.token }}
