@@ -24,6 +24,7 @@ use twinsite_model::spec::{ProviderKind, from_toml};
 use twinsite_tests::{retry, wait_until};
 
 const GUIDE: &str = include_str!("../../HA_SETUP.md");
+const DEPLOY_GUIDE: &str = include_str!("../../docs/guides/deploy.md");
 const SOON: Duration = Duration::from_secs(60);
 /// The address of the second entrance after its host was replaced.
 const NEW_SECOND_ENTRANCE: &str = "2001:db8:2::2";
@@ -94,23 +95,17 @@ impl Hosts {
         assert!(text.contains("https://acme-staging-"), "{text}");
     }
 
-    /// `status` on a host warns of `bootstrap = true` until the line is removed, without a restart.
-    fn remove_bootstrap(&self) {
-        let warns = || {
-            let status = self.run(GRA, "twinsite status || true");
-            assert!(status.contains(FIRST_ENTRANCE), "{status}");
-            status
-                .lines()
-                .any(|line| line.starts_with("  HOST") && line.contains("`bootstrap = true`"))
-        };
-        wait_until("the warning", SOON, warns);
-        for host in self.founders {
-            self.run(
-                host,
-                "sed -i '/^bootstrap = true/d' /etc/twinsite/node.toml",
+    /// The first `status` has ended the folder's permission to found, and the hosts need no edit.
+    fn expect_no_founder(&self) {
+        wait_until("the end of the founding", SOON, || {
+            let status = self.shell(
+                DESK,
+                "twinsite status --client meet/people/admin/client.toml",
             );
-        }
-        wait_until("no warning", SOON, || !warns());
+            let warns = String::from_utf8_lossy(&status.stdout).contains("bootstrap");
+            let founders = self.shell(DESK, "grep -r ^bootstrap meet/hosts").stdout;
+            status.status.success() && !warns && founders.is_empty()
+        });
     }
 
     /// Runs `check --network` on a healthy network, then on one that silently drops large packets.
@@ -213,7 +208,9 @@ impl Hosts {
 
     /// The guide's live drill moves the first address to the standby and back.
     fn rehearse_a_move(&self) {
-        let [block] = commands("## Before users depend on it").try_into().unwrap();
+        let [block] = commands(GUIDE, "## Before users depend on it")
+            .try_into()
+            .unwrap();
         let (plan, drill) = block.trim().split_once('\n').unwrap();
         let export = "export TWINSITE_CLIENT=meet/people/admin/client.toml TWINSITE_REPORTS=drills";
         retry("the drill's guards", SOON, || {
@@ -268,8 +265,8 @@ impl Hosts {
 }
 
 /// Returns the shell blocks in one section of the guide.
-fn commands(heading: &str) -> Vec<String> {
-    let (_, section) = GUIDE
+fn commands(page: &str, heading: &str) -> Vec<String> {
+    let (_, section) = page
         .split_once(&format!("\n{heading}\n"))
         .unwrap_or_else(|| panic!("no section {heading}"));
     let section = section.split("\n## ").next().unwrap_or(section);
@@ -277,6 +274,18 @@ fn commands(heading: &str) -> Vec<String> {
     blocks
         .map(|block| block.split("```").next().unwrap_or(block).to_owned())
         .collect()
+}
+
+/// Returns the guides' blocks for hosts without systemd, Redis or a webhook: the installation,
+/// `init` for a shared network and for OVH, the copies, the start, and the verification.
+fn setup_by_hand() -> [String; 6] {
+    let [install, shared, ovh, _deploy, verify] = commands(GUIDE, "## From servers to a cluster")
+        .try_into()
+        .unwrap();
+    let [copy, start] = commands(DEPLOY_GUIDE, "## By hand").try_into().unwrap();
+
+    [install, shared, ovh, copy, start, verify]
+        .map(|block| block.replace("--managed-redis --webhook-file webhook-url", ""))
 }
 
 mod sample {
@@ -288,8 +297,7 @@ mod sample {
             return;
         }
         let hosts = Hosts::new();
-        let [_install, found, _, bring, start, ask] =
-            commands("## From servers to a cluster").try_into().unwrap();
+        let [_install, found, _, bring, start, ask] = setup_by_hand();
         let found = format!("{} --acme-directory https://{DESK}/absent", found.trim());
         hosts.run(DESK, &found);
         hosts.run(DESK, &bring);
@@ -317,8 +325,7 @@ mod sample {
             return;
         }
         let hosts = Hosts::at_ovh();
-        let [_install, _, found, _, start, ask] =
-            commands("## From servers to a cluster").try_into().unwrap();
+        let [_install, _, found, _, start, ask] = setup_by_hand();
         hosts.check_the_files_for_ovh(&found);
         hosts.found_at_ovh(&found);
         let modes = hosts.run(
@@ -337,7 +344,7 @@ mod sample {
         assert!(hosts.run(DESK, &ask).contains("second entrance to public"));
         hosts.wait_for_entrances(SECOND_ENTRANCE);
 
-        hosts.remove_bootstrap();
+        hosts.expect_no_founder();
         hosts.rehearse_a_move();
 
         // An invited host creates its own key, here on a machine that already has one.

@@ -195,6 +195,8 @@ async fn lose_disks(lab: &mut TestCluster, names: &[&str]) {
     for name in names {
         lab.cluster.kill_all(&processes(lab, name)).await.unwrap();
         fs::remove_dir_all(lab.cluster.directory().join(name).join("data")).unwrap();
+        // Only a founder has this record.
+        fs::remove_dir_all(lab.cluster.directory().join(name).join("joined")).ok();
     }
 }
 

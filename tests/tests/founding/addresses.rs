@@ -2,7 +2,7 @@
 //! `cluster.toml`.
 
 use super::hosts::{self, DESK, HOSTS, Hosts};
-use super::{SOON, commands};
+use super::{SOON, setup_by_hand};
 use twinsite_tests::retry;
 
 const ADDRESS: &str = "203.0.113.10";
@@ -13,8 +13,7 @@ fn a_node_leaves_no_rules_of_a_former_address() {
         return;
     }
     let hosts = Hosts::new();
-    let [_, found, _, bring, start, ask] =
-        commands("## From servers to a cluster").try_into().unwrap();
+    let [_, found, _, bring, start, ask] = setup_by_hand();
     hosts.run(
         DESK,
         &(found.replace(" --https meet.example.org", "") + &bring),

@@ -1,7 +1,7 @@
 //! Dynamic upstreams, with host names from each host's own `/etc/hosts`.
 
 use super::hosts::{self, DESK, HOSTS, Hosts};
-use super::{SOON, commands};
+use super::{SOON, setup_by_hand};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use twinsite_tests::{retry, wait_until};
@@ -12,8 +12,7 @@ fn each_address_of_a_name_gets_its_own_verdict_and_requests() {
         return;
     }
     let hosts = Hosts::new();
-    let [_, found, _, bring, start, ask] =
-        commands("## From servers to a cluster").try_into().unwrap();
+    let [_, found, _, bring, start, ask] = setup_by_hand();
     let edit = "sed -i 's/^address = \"10.1.0.1:3443\"/address = \"app:3443\"\\ndynamic = true/; \
          s/\"ip_hash\"/\"round_robin\"/' meet/cluster.toml && twinsite init --spec \
          meet/cluster.toml\n";

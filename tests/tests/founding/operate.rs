@@ -3,7 +3,7 @@
 
 use super::hosts::{self, DESK, Hosts, SPARE};
 use super::ovh::{FIRST_ENTRANCE, GRA, NEW_SBG_SERVER, SBG, SECOND_ENTRANCE, SPARE_SERVER};
-use super::{SOON, commands};
+use super::{SOON, setup_by_hand};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use twinsite_tests::{retry, shell_lines};
@@ -18,6 +18,8 @@ const PAGES: &str = concat!(
     include_str!("../../../docs/guides/recovery.md"),
     include_str!("../../../docs/guides/access.md"),
 );
+
+const EDIT: &str = r"printf '\n[policy]\nfailovers_max = 7\n' >> meet/cluster.toml";
 
 /// The exit code of curl for a failed connection.
 const CANNOT_CONNECT: i32 = 7;
@@ -165,10 +167,13 @@ impl Operator {
     }
 
     fn change_the_specification(&mut self) {
-        self.types("twinsite spec show", &[]);
-        self.run("sed -i 's/^failovers_max = .*/failovers_max = 7/' cluster.toml");
+        self.run(EDIT);
         assert!(
-            self.types("twinsite apply cluster.toml --dry-run", &[])
+            self.types("twinsite check meet/cluster.toml", &[])
+                .contains("is valid")
+        );
+        assert!(
+            self.types("twinsite apply meet/cluster.toml --dry-run", &[])
                 .contains("1 change")
         );
 
@@ -182,7 +187,9 @@ impl Operator {
     }
 
     fn confirm_a_change(&mut self) {
-        let apply = "twinsite apply cluster.toml --trial 2m --confirm";
+        // The rollback has also undone the edit in the folder.
+        self.run(EDIT);
+        let apply = "twinsite apply meet/cluster.toml --trial 2m --confirm";
         let unconfirmed = self.line(apply).replace("2m", "2s");
         self.run(&format!("! {unconfirmed} </dev/null"));
         assert!(!self.run("twinsite spec show").contains("failovers_max = 7"));
@@ -349,7 +356,7 @@ fn the_guides_for_operators_work_as_typed() {
     }
 
     let hosts = Hosts::at_ovh();
-    let [_, _, found, _, start, ask] = commands("## From servers to a cluster").try_into().unwrap();
+    let [_, _, found, _, start, ask] = setup_by_hand();
     hosts.found_at_ovh(&found);
     hosts.start_all(&start, &ask);
 
@@ -374,5 +381,7 @@ fn the_guides_for_operators_work_as_typed() {
     // unit.
     operator.line("apt install");
     operator.line("systemctl reload-or-restart twinsite-firewall");
+    // `operation::lifecycle` deploys, on hosts with systemd.
+    operator.line("twinsite deploy");
     assert_eq!(operator.untyped, BTreeSet::new());
 }

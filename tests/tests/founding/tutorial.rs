@@ -21,7 +21,7 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
     let [
         server,
         describe,
-        start,
+        deploy,
         status,
         request,
         switchover,
@@ -33,9 +33,7 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
     run(Some(a), server).unwrap();
     run(Some(b), &server.replace("site-a", "site-b")).unwrap();
     run(None, describe).unwrap();
-    for host in TUTORIAL_HOSTS {
-        run(Some(host), start).unwrap();
-    }
+    run(None, deploy).unwrap();
 
     let good = "GOOD: Served, and ready to fail over";
     assert!(PAGE.contains(good));
@@ -87,6 +85,13 @@ fn the_tutorial_works_as_typed() {
 
     let hosts = Hosts::new();
     type_tutorial(|host, commands| {
+        // These hosts have no systemd. `operation::lifecycle` types this block too.
+        if commands.starts_with("twinsite deploy") {
+            let [.., start, _] = super::setup_by_hand();
+            hosts.copy_files(&hosts.run(DESK, "twinsite init --spec shop/cluster.toml"));
+            return Ok(TUTORIAL_HOSTS.map(|host| hosts.run(host, &start)).concat());
+        }
+
         let output = hosts.shell(host.unwrap_or(DESK), commands);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() {

@@ -2,6 +2,7 @@
 //! quorum, and a restore.
 #![allow(clippy::print_stdout, reason = "a long test prints its progress")]
 
+mod deploy;
 mod field;
 
 use crate::founding::tutorial::{TUTORIAL_HOSTS, type_tutorial};
@@ -9,14 +10,15 @@ use field::{DESK, FLOATING, Field};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use twinsite_tests::{DebianContainer, require, retry, skip};
+use twinsite_tests::retry;
 
-const MANUAL: [&str; 5] = [
+const MANUAL: [&str; 6] = [
     include_str!("../../../HA_SETUP.md"),
     include_str!("../../../docs/guides/hosts.md"),
     include_str!("../../../docs/guides/recovery.md"),
     include_str!("../../../docs/guides/monitoring.md"),
     include_str!("../../../docs/guides/redis.md"),
+    include_str!("../../../docs/guides/deploy.md"),
 ];
 const SOON: Duration = Duration::from_secs(90);
 const PASSWORD: &str = "not-very-secret";
@@ -162,17 +164,13 @@ impl Operator {
              https://{DESK}:14000/dir"
         ));
         self.field.type_in(&format!(
-            "cat >> meet/cluster.toml <<'END'\n{}\nEND",
-            block("[[redis.server]]")
+            "echo http://{DESK}:9000/ > webhook-url
+             (umask 077; echo {PASSWORD} > meet/hosts/gra-1/credentials/redis.password)"
         ));
-
-        self.field.type_in(
-            &block("> \"$host/credentials/webhook")
-                .replace("THE-URL", &format!("http://{DESK}:9000/")),
-        );
         self.field
-            .type_in(&block("credentials/redis.password").replace("THE-PASSWORD", PASSWORD));
-        self.copy_and_start(&self.field.type_in("twinsite init --spec meet/cluster.toml"));
+            .type_in(line("--spec meet/cluster.toml --webhook-file"));
+        let add_redis = line("--spec meet/cluster.toml --managed-redis");
+        self.copy_and_start(&self.field.type_in(add_redis));
         self.field.type_in("cp -r meet/people/admin laptop");
     }
 
@@ -351,16 +349,11 @@ impl Operator {
 
 #[test]
 fn a_cluster_outlives_all_its_hosts_by_the_manual() {
-    let Some(root) = DebianContainer::root() else {
-        return skip(
-            "there is no Debian to try it on; `cargo xtask accept packages` makes one, as root",
-        );
-    };
-    if require("pebble").is_none() || require("curl").is_none() {
+    let Some(field) = Field::if_possible() else {
         return;
-    }
+    };
     let mut operator = Operator {
-        field: Field::new(root),
+        field,
         hosts: BTreeMap::new(),
         began: Instant::now(),
     };
@@ -416,18 +409,11 @@ fn a_cluster_outlives_all_its_hosts_by_the_manual() {
 
 #[test]
 fn the_tutorial_works_with_the_package() {
-    let Some(root) = DebianContainer::root() else {
-        return skip(
-            "there is no Debian to try it on; `cargo xtask accept packages` makes one, as root",
-        );
-    };
-    if require("pebble").is_none() || require("curl").is_none() {
+    let Some(mut field) = Field::if_possible() else {
         return;
-    }
-
-    let mut field = Field::new(root);
+    };
     for address in TUTORIAL_HOSTS {
-        field.boot(address);
+        field.boot_bare(address);
     }
     type_tutorial(|host, commands| {
         let output = match host {

@@ -9,6 +9,8 @@
 //! | `authority` | its certificate authority |
 //! | `copies` | keeps a copy of an edited file that a command replaces |
 //! | `exclusions` | its record of withdrawn certificates and removed nodes |
+//! | `following` | keeps the folder in step with the founded cluster |
+//! | `extras` | the files of the managed Redis and of a webhook |
 //! | `restoration` | saves a cluster in the folder, and restores it |
 //! | `inheritance` | the settings and secrets that a new host takes from another |
 //! | `renewal` | renews certificates before they expire |
@@ -20,7 +22,9 @@ mod copies;
 mod draft;
 mod error;
 mod exclusions;
+mod extras;
 mod folder;
+mod following;
 mod inheritance;
 mod invitation;
 mod renewal;
@@ -34,6 +38,7 @@ pub(crate) use copies::keep_copy;
 pub(crate) use draft::{FloatingIpDraft, SiteValues, SpecDraft};
 pub(crate) use error::ClusterFolderError;
 pub(crate) use error::InvitationError;
+pub(crate) use extras::{REDIS_CONFIG, redis_servers};
 pub(crate) use folder::{ClusterFolder, GeneratedFiles, default_folder, text_of};
 pub(crate) use inheritance::mode_of;
 pub(crate) use invitation::{Invitation, InvitationToken, accept};

@@ -8,6 +8,7 @@ mod command_reference;
 pub mod configure;
 mod confirm;
 mod connect;
+mod deploy;
 #[cfg(test)]
 mod documented;
 mod drill;
@@ -50,11 +51,20 @@ impl From<Exit> for ExitCode {
     }
 }
 
+/// Like [`at_cluster`], and keeps the cluster's folder up to date if the caller has it.
+fn with_folder(
+    client: &ClientArguments,
+    command: impl Future<Output = Result<Exit, CliError>>,
+) -> Result<Exit, CliError> {
+    at_cluster(client, administer::folder_sync::and_follow(client, command))
+}
+
 /// Runs the parsed command.
 pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
     match arguments.command {
         CliCommand::Adapt(arguments) => configure::adapt::run(&arguments),
         CliCommand::Init(arguments) => administer::bootstrap::init(&arguments),
+        CliCommand::Deploy(arguments) => deploy::run(&arguments),
         CliCommand::Certify(arguments) => administer::bootstrap::certify(&arguments),
         CliCommand::Restore(arguments) => {
             administer::restore_guard::refuse(&arguments.folder)?;
@@ -100,7 +110,7 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Janitor(arguments) => Ok(drill::cleanup::run(&arguments)),
         CliCommand::Top(arguments) => at_cluster(&arguments.client, inspect::top::run(&arguments)),
         CliCommand::Status(arguments) => {
-            at_cluster(&arguments.client, inspect::status::run(&arguments))
+            with_folder(&arguments.client, inspect::status::run(&arguments))
         }
         CliCommand::Watch(arguments) => {
             at_cluster(&arguments.client, inspect::events::watch(&arguments))
@@ -145,9 +155,9 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Shadow(arguments) => block_on(shadow::run(&arguments)),
         CliCommand::Notify(command) => operate::notify::run(&command),
         CliCommand::Apply(arguments) => {
-            at_cluster(&arguments.client, configure::apply::run(&arguments))
+            with_folder(&arguments.client, configure::apply::run(&arguments))
         }
-        CliCommand::Spec(command) => at_cluster(command.client(), configure::specs::run(&command)),
+        CliCommand::Spec(command) => with_folder(command.client(), configure::specs::run(&command)),
         CliCommand::Pause(arguments) => {
             at_cluster(&arguments.client, operate::automation::pause(&arguments))
         }

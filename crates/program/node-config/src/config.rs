@@ -41,7 +41,7 @@ pub struct NodeConfig {
     /// data directory.
     pub cluster_file: PathBuf,
     /// Whether this node may found the cluster, with all voters of `cluster_file`. A new cluster needs it on at
-    /// least one running voter.
+    /// least one running voter. It has no effect once the node has joined.
     #[serde(default)]
     pub bootstrap: bool,
     /// Initial generation of a new data directory. `twinsite restore` writes it when it recreates a lost cluster.
@@ -363,6 +363,18 @@ pub fn parse_cluster(path: &Path, text: &str) -> Result<ClusterSpec, FileError> 
 
 /// Reads `node.toml`, and the last known specification or else the one that it names.
 pub fn load(path: &Path) -> Result<HostConfig, FileError> {
+    load_with(path, KnownSpec::current)
+}
+
+/// Like [`load`], for the files of another host. It ignores this machine's data directory.
+pub fn load_files(path: &Path) -> Result<HostConfig, FileError> {
+    load_with(path, |_| None)
+}
+
+fn load_with(
+    path: &Path,
+    known_spec: fn(&NodeConfig) -> Option<KnownSpec>,
+) -> Result<HostConfig, FileError> {
     let text = read_text(path, FILE_BYTES_MAX)?;
     let node = parse_node(path, &text)?;
     let contradiction = |key: &str, problem: String| {
@@ -396,7 +408,7 @@ pub fn load(path: &Path) -> Result<HostConfig, FileError> {
 
     // A change in the cluster must not keep a node from starting, so `node.toml` is not checked
     // against it.
-    if let Some(KnownSpec { node: id, spec, .. }) = KnownSpec::current(&node)
+    if let Some(KnownSpec { node: id, spec, .. }) = known_spec(&node)
         && let Some(me) = spec.node(id).cloned()
     {
         return Ok(HostConfig {

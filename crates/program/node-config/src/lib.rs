@@ -4,6 +4,7 @@ pub mod certificate_status;
 pub mod checksum_file;
 pub mod config;
 pub mod exclusions_file;
+pub mod founding;
 pub mod identity;
 pub mod known_spec;
 pub mod live_credentials;

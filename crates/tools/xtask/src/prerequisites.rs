@@ -12,8 +12,9 @@ use std::process::Command;
 /// The Debian release in which the package is tested.
 const DEBIAN: &str = "bookworm";
 /// Packages beyond the essential ones: a service manager, the tool that lists and clears kernel
-/// rules, and Ansible's dependencies; Redis without its service, and an HTTPS client.
-const DEBIAN_PACKAGES: [&str; 8] = [
+/// rules, and Ansible's dependencies; Redis without its service, and an HTTPS client; the login of
+/// `twinsite deploy`.
+const DEBIAN_PACKAGES: [&str; 10] = [
     "systemd",
     "systemd-sysv",
     "ca-certificates",
@@ -22,7 +23,15 @@ const DEBIAN_PACKAGES: [&str; 8] = [
     "python3-apt",
     "redis-tools",
     "curl",
+    "openssh-server",
+    "sudo",
 ];
+/// Gives the root a package source of its own, because the tests' hosts have no internet.
+const LOCAL_SOURCE_HOOK: &str = r#"--customize-hook=set -e
+mkdir "$1/srv/packages"
+cd "$1/srv/packages"
+APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get download redis-server
+dpkg-scanpackages . > Packages"#;
 
 /// Something that a test needs besides Rust and the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -218,7 +227,7 @@ fn debian_root() -> Result<(), String> {
 
         let include = format!("--include={packages}");
         run(Command::new("mmdebstrap")
-            .args(["--variant=minbase", &include, DEBIAN])
+            .args(["--variant=minbase", &include, LOCAL_SOURCE_HOOK, DEBIAN])
             .arg(&new))?;
 
         let failed = |source| TaskError::File {

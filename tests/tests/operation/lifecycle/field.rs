@@ -12,19 +12,30 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 use tempfile::TempDir;
-use twinsite_tests::{CommandOutput, DebianContainer, in_namespace, program, run_command};
+use twinsite_tests::{
+    CommandOutput, DebianContainer, in_namespace, program, require, run_command_within, skip,
+};
 
 /// The address of the operator's machine.
 pub(super) const DESK: &str = "10.0.0.9";
 pub(super) const FLOATING: &str = "203.0.113.10";
 
-/// Stands in for scp, because the hosts run no SSH server. It is called as
-/// `scp -r FOLDER root@ADDRESS:PATH`.
-const SCP: &str = r#"#!/bin/sh
-target=${3#root@}
-tar -C "$2" -c . | nsenter --target "$(cat "$(dirname "$0")/${target%%:*}")" --all -- tar -C "${target#*:}" -x --no-same-owner --no-overwrite-dir
+/// Runs OpenSSH's program of the same name with the operator's key and known hosts.
+const WITH_OWN_KEYS: &str = r#"#!/bin/sh
+PATH=${PATH#*:}
+exec "${0##*/}" -F /dev/null -i key -o IdentitiesOnly=yes -o UserKnownHostsFile=known_hosts "$@"
 "#;
+/// Admits the operator as root and as `admin`, and trusts the authority's server.
+const PREPARE_HOST: &str = "set -e
+useradd --create-home --password '*' admin
+echo 'admin ALL=NOPASSWD: ALL' > /etc/sudoers.d/admin
+install -D --mode=644 /mnt/key.pub /root/.ssh/authorized_keys
+install -D --mode=644 /mnt/key.pub /home/admin/.ssh/authorized_keys
+echo \"127.0.1.1 $(hostname)\" >> /etc/hosts
+echo 'deb [trusted=yes] file:/srv/packages ./' > /etc/apt/sources.list
+cat /mnt/pebble.pem >> /etc/ssl/certs/ca-certificates.crt";
 
 pub(super) struct Field {
     /// The running hosts, by their address.
@@ -34,7 +45,7 @@ pub(super) struct Field {
     pub(super) messages: Arc<Mutex<Vec<Value>>>,
     root: PathBuf,
     /// The network namespace of the switch, which is also the operator's machine.
-    switch: String,
+    pub(super) switch: String,
     booted: u32,
     /// The operator's working directory.
     pub(super) desk: TempDir,
@@ -43,7 +54,21 @@ pub(super) struct Field {
 }
 
 impl Field {
-    pub(super) fn new(root: PathBuf) -> Self {
+    /// Returns `None`, and skips the test, if this machine lacks a tool.
+    pub(super) fn if_possible() -> Option<Self> {
+        let Some(root) = DebianContainer::root() else {
+            skip(
+                "there is no Debian to try it on; `cargo xtask accept packages` makes one, as root",
+            );
+            return None;
+        };
+        for tool in ["pebble", "curl", "ssh"] {
+            require(tool)?;
+        }
+        Some(Self::new(root))
+    }
+
+    fn new(root: PathBuf) -> Self {
         let desk = tempfile::tempdir().unwrap();
         let shared = tempfile::tempdir().unwrap();
         fs::rename(
@@ -51,8 +76,10 @@ impl Field {
             shared.path().join("twinsite.deb"),
         )
         .unwrap();
-        fs::write(shared.path().join("scp"), SCP).unwrap();
-        fs::set_permissions(shared.path().join("scp"), fs::Permissions::from_mode(0o755)).unwrap();
+        for path in ["ssh", "scp"].map(|name| shared.path().join(name)) {
+            fs::write(&path, WITH_OWN_KEYS).unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+        }
 
         let switch = format!("twlife{}", std::process::id());
         assert!(
@@ -79,6 +106,11 @@ impl Field {
             "ip link set lo up && ip link add switch address 02:00:00:00:00:09 type bridge && \
              ip link set switch up && ip address add {DESK}/8 dev switch && ip route add \
              {FLOATING} dev switch"
+        ));
+        this.type_in(&format!(
+            "ssh-keygen -q -t ed25519 -N '' -f key && cp key.pub {0}
+             ln -s {0}/twinsite.deb twinsite_VERSION_amd64.deb",
+            this.shared.path().display()
         ));
         this.start_authority();
         this.start_webhook();
@@ -170,7 +202,7 @@ impl Field {
 
     /// Runs a command on the operator's machine.
     pub(super) fn try_out(&self, line: &str) -> CommandOutput {
-        run_command(self.shell(line))
+        run_command_within(self.shell(line), Duration::from_mins(6))
     }
 
     /// Like `try_out`, for a command that must succeed. Returns its output.
@@ -211,8 +243,14 @@ impl Field {
         assert!(child.wait().unwrap().success(), "{line}");
     }
 
-    /// Boots a bare host, and installs the package. The host trusts the authority's server.
+    /// Boots a bare host, and installs the package.
     pub(super) fn boot(&mut self, address: &str) {
+        self.boot_bare(address);
+        self.host(address).must("dpkg --install /mnt/twinsite.deb");
+    }
+
+    /// Boots a host without the package.
+    pub(super) fn boot_bare(&mut self, address: &str) {
         self.booted += 1;
         let name = format!("host{}", self.booted);
         let host = DebianContainer::boot(&name, &self.root, self.shared.path());
@@ -234,11 +272,9 @@ impl Field {
 
         host.network(&["ip", "route", "add", FLOATING, "dev", "eth0"]);
         host.network(&["ip", "route", "add", "default", "via", DESK]);
-        fs::write(self.shared.path().join(address), init.to_string()).unwrap();
-        host.must(
-            "cat /mnt/pebble.pem >> /etc/ssl/certs/ca-certificates.crt && dpkg --install \
-             /mnt/twinsite.deb",
-        );
+        host.must(PREPARE_HOST);
+        let key = host.must("cat /etc/ssh/ssh_host_ed25519_key.pub");
+        self.type_in(&format!("echo '{address} {key}' >> known_hosts"));
         self.hosts.insert(address.to_owned(), host);
     }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// File with the checksum of each generated file, by which a command recognises an edit.
-const CHECKSUMS: &str = "checksums";
+pub(super) const CHECKSUMS: &str = "checksums";
 
 /// Copies a file to `NAME.previous`, unless it is missing or has this text. Returns the path of the
 /// copy. An earlier copy gets a number, so that no copy is ever lost.
@@ -48,17 +48,9 @@ impl ClusterFolder {
         path: &Path,
         text: &str,
     ) -> Result<(), ClusterFolderError> {
-        let list = self.root.join(CHECKSUMS);
-        let name = format!(
-            "\t{}",
-            path.strip_prefix(&self.root).unwrap_or(path).display()
-        );
-        let line_of = |text: &str| BASE64_STANDARD.encode(digest(&SHA256, text.as_bytes())) + &name;
-        let known = read(&list).unwrap_or_default();
-        let is_known = |text: &str| known.lines().any(|line| line == line_of(text));
         match read(path) {
             Ok(present) if present == text => {}
-            Ok(present) if is_known(&present) => write(path, text, PLAIN)?,
+            Ok(_) if self.is_unedited(path) => write(path, text, PLAIN)?,
             _ => {
                 if let Some(copy) = Self::replace(path, text)? {
                     self.warn(&format!(
@@ -70,18 +62,36 @@ impl ClusterFolder {
             }
         }
 
-        if is_known(text) {
+        self.record_checksum(path)
+    }
+
+    /// Whether a file still has the text that was recorded last.
+    pub(super) fn is_unedited(&self, path: &Path) -> bool {
+        let known = read(&self.root.join(CHECKSUMS)).unwrap_or_default();
+        self.checksum_line(path)
+            .is_ok_and(|present| known.lines().any(|line| line == present))
+    }
+
+    /// Records that a command may replace the present text of a file without a copy.
+    pub(super) fn record_checksum(&self, path: &Path) -> Result<(), ClusterFolderError> {
+        if self.is_unedited(path) {
             return Ok(());
         }
 
-        let others = known
-            .lines()
-            .filter(|line| !line.ends_with(&name))
-            .map(|line| line.to_owned() + "\n");
-        write(
-            &list,
-            &(others.collect::<String>() + &line_of(text) + "\n"),
-            PLAIN,
-        )
+        let list = self.root.join(CHECKSUMS);
+        let known = read(&list).unwrap_or_default();
+        let own = self.checksum_line(path)?;
+        let name = own.split('\t').nth(1);
+        let mut lines: Vec<_> = known.lines().collect();
+        lines.retain(|line| line.split('\t').nth(1) != name);
+        lines.push(&own);
+        write(&list, &(lines.join("\n") + "\n"), PLAIN)
+    }
+
+    fn checksum_line(&self, path: &Path) -> Result<String, ClusterFolderError> {
+        let content = fs::read(path).map_err(ClusterFolderError::at(path))?;
+        let checksum = BASE64_STANDARD.encode(digest(&SHA256, &content));
+        let name = path.strip_prefix(&self.root).unwrap_or(path);
+        Ok(format!("{checksum}\t{}", name.display()))
     }
 }

@@ -156,8 +156,9 @@ impl SpecDraft {
         self.check()?;
         let mut text = format!(
             "# Specification of the cluster `{0}`.\n\
-             # To apply an edit before the first start, run `twinsite init --spec \
-             {0}/cluster.toml`, which updates the hosts' files.\n\
+             # Check an edit with `twinsite check {0}/cluster.toml`.\n\
+             # Before the first start, `twinsite deploy` or `twinsite init --spec \
+             {0}/cluster.toml` takes it up.\n\
              # After the first start, run `twinsite apply {0}/cluster.toml`.\n\
              version = 1\n\
              cluster = \"{0}\"\n\

@@ -2,7 +2,6 @@
 
 use super::error::ClusterFolderError;
 use super::folder::ClusterFolder;
-use std::fs::File;
 use std::path::PathBuf;
 use twinsite_model::{ClusterSpec, Exclusions, Principal};
 use twinsite_node_config::certificate_status::CertificateStatus;
@@ -21,17 +20,21 @@ impl ClusterFolder {
     /// Adds exclusions to the record. Pass all that the cluster has, because `restore` takes the
     /// record for complete.
     pub fn record_exclusions(&self, new: &Exclusions) -> Result<(), ClusterFolderError> {
-        // A nightly backup may run during a withdrawal. Some network file systems have no locks.
-        let lock = File::open(&self.root).map_err(ClusterFolderError::at(&self.root))?;
-        lock.lock().ok();
+        // A nightly backup may run during a withdrawal.
+        let _lock = self.lock()?;
         let known = self.exclusions()?;
         let path = self.exclusions_file();
         let mut all = known.clone();
         all.merge(new);
-        if all == known && path.exists() {
-            return Ok(());
+
+        let text = exclusions_file::to_text(&all);
+        if all != known || !path.exists() {
+            self.write_generated(&path, &text)?;
         }
-        self.write_generated(&path, &exclusions_file::to_text(&all))
+        for copy in self.hosts_exclusions() {
+            self.write_generated(&copy, &text)?;
+        }
+        Ok(())
     }
 
     /// Whether the newest certificate of a node or a person is withdrawn. A person is the same in

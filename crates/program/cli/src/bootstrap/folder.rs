@@ -8,7 +8,7 @@ use crate::files::write_atomically;
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
@@ -46,11 +46,11 @@ pub(super) const HOST_CERTIFICATE: &str = "credentials/node.pem";
 pub(super) const HOST_KEY: &str = "credentials/node.key";
 
 pub struct ClusterFolder {
-    pub(super) root: PathBuf,
+    pub(crate) root: PathBuf,
     /// Whether a new `node.toml` has an `[[instance]]` for each upstream on its host.
     pub(crate) lists_instances: bool,
-    /// Whether warnings are omitted, because this is a temporary copy.
-    pub(super) is_quiet: bool,
+    /// The real folder, if this is a temporary copy. A copy prints no warnings.
+    pub(super) original: Option<PathBuf>,
 }
 
 /// Paths of the files generated in a cluster folder.
@@ -94,15 +94,30 @@ impl ClusterFolder {
         Self {
             root: root.into(),
             lists_instances: true,
-            is_quiet: false,
+            original: None,
         }
     }
 
     /// Prints a warning about a side effect, or about a step that was skipped.
     pub(super) fn warn(&self, text: &str) {
-        if !self.is_quiet {
+        if self.original.is_none() {
             anstream::eprintln!("warning: {text}");
         }
+    }
+
+    /// Keeps other commands from updating the folder, until the result is dropped. Some network
+    /// file systems have no locks.
+    pub fn lock(&self) -> Result<fs::File, ClusterFolderError> {
+        let lock = fs::File::open(&self.root).map_err(ClusterFolderError::at(&self.root))?;
+        lock.lock().ok();
+        Ok(lock)
+    }
+
+    /// Whether the folder has hosts, and belongs to the user of this process. Files that another
+    /// user wrote could lock the owner out.
+    pub fn is_own(&self) -> bool {
+        let metadata = self.root.join("hosts").metadata();
+        metadata.is_ok_and(|hosts| hosts.uid() == rustix::process::geteuid().as_raw())
     }
 
     /// Returns the path of the specification.
@@ -114,9 +129,11 @@ impl ClusterFolder {
         folder(&self.root)?;
         let path = self.spec_file();
         match OpenOptions::new().write(true).create_new(true).open(&path) {
-            Ok(mut file) => file
-                .write_all(text.as_bytes())
-                .map_err(|source| ClusterFolderError::File { path, source }),
+            Ok(mut file) => {
+                file.write_all(text.as_bytes())
+                    .map_err(ClusterFolderError::at(&path))?;
+                self.record_checksum(&path)
+            }
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(ClusterFolderError::Exists(path))
             }
@@ -251,20 +268,25 @@ impl ClusterFolder {
     pub fn join_only(&self, name: &NodeName) -> Result<(), ClusterFolderError> {
         let config = self.host(name).join("node.toml");
         let text = read(&config)?;
-        let kept: Vec<_> = text
-            .lines()
-            .filter(|line| !line.starts_with("bootstrap"))
+        let kept: String = text
+            .split_inclusive('\n')
+            .filter(|line| !line.trim_start().starts_with("bootstrap"))
             .collect();
-        write(&config, &(kept.join("\n") + "\n"), PLAIN)
+        if kept == text {
+            return Ok(());
+        }
+        write(&config, &kept, PLAIN)
     }
 
-    /// Moves a host's metrics listener to the address of its new machine.
+    /// Moves a host's Redis server and metrics listener to the address of its new machine.
     pub fn move_host(
         &self,
         name: &NodeName,
         from: IpAddr,
         to: IpAddr,
     ) -> Result<(), ClusterFolderError> {
+        self.move_redis(name, from, to)?;
+
         let config = self.host(name).join("node.toml");
         let Ok(mut document) = read(&config)?.parse::<toml_edit::DocumentMut>() else {
             return Ok(());
@@ -463,7 +485,11 @@ pub(super) fn addresses(node: &NodeSpec) -> Vec<IpAddr> {
 }
 
 /// Returns a client file that uses the certificate of this name.
-fn client_toml(spec: &ClusterSpec, folder: &str, name: &str) -> Result<String, toml::ser::Error> {
+pub(super) fn client_toml(
+    spec: &ClusterSpec,
+    folder: &str,
+    name: &str,
+) -> Result<String, toml::ser::Error> {
     let at = |file: &str| format!("{folder}{file}").into();
     toml::to_string(&ClientFile {
         cluster: spec.cluster.clone(),
@@ -493,7 +519,7 @@ fn node_toml(
         node.name
     );
     if bootstrap {
-        text += "bootstrap = true                 # remove this line once the cluster runs\n";
+        text += "bootstrap = true                 # counts only until the cluster is founded\n";
     }
     text += "data = \"/var/lib/twinsite\"\n\n[tls]\nca = \"credentials/ca.pem\"\n";
     text += &format!("cert = \"{HOST_CERTIFICATE}\"\nkey = \"{HOST_KEY}\"\n\n");

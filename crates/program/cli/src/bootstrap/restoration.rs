@@ -1,5 +1,6 @@
 //! Saves a cluster in its folder, restores it from there, and rehearses that.
 
+use super::copies::CHECKSUMS;
 use super::error::ClusterFolderError;
 use super::folder::{
     ClusterFolder, GeneratedFiles, HOST_CERTIFICATE, PLAIN, addresses, folder, read, text_of, write,
@@ -14,8 +15,8 @@ use twinsite_pki::CertificateAuthority;
 
 /// The file with the generation of the last backup.
 const GENERATION: &str = "generation";
-/// Number of folders from the cluster's folder down to `hosts/NAME/credentials`.
-const DEPTH: usize = 3;
+/// Maximum depth of a copy. It ends a loop of links.
+const DEPTH: usize = 8;
 
 /// A cluster whose hosts' files are ready for the next generation.
 pub struct RestoredCluster {
@@ -24,6 +25,12 @@ pub struct RestoredCluster {
     pub files: GeneratedFiles,
     /// The errors with which hosts would refuse to start.
     pub problems: Vec<FileError>,
+}
+
+/// A copy of a cluster's folder, which is deleted when it is dropped.
+pub struct TemporaryFolder {
+    pub folder: ClusterFolder,
+    _directory: tempfile::TempDir,
 }
 
 impl ClusterFolder {
@@ -42,9 +49,10 @@ impl ClusterFolder {
         let says = |text: &str| spec::stored_from_toml(text).ok();
         let path = self.spec_file();
         let present = read(&path).ok().as_deref().and_then(says);
-        if (present.is_none() || present != says(spec))
-            && let Some(copy) = Self::replace(&path, spec)?
-        {
+        let differs = present.is_none() || present != says(spec);
+        if differs && self.is_unedited(&path) {
+            write(&path, spec, PLAIN)?;
+        } else if differs && let Some(copy) = Self::replace(&path, spec)? {
             self.warn(&format!(
                 "{} differed from the cluster's specification; its former text is in {}",
                 path.display(),
@@ -52,13 +60,21 @@ impl ClusterFolder {
             ));
         }
 
-        // A restore may have used a later generation already.
-        let generation = generation.0.max(self.last_generation().unwrap_or(0));
-        write(
-            &self.root.join(GENERATION),
-            &format!("{generation}\n"),
-            PLAIN,
-        )
+        self.record_checksum(&path)?;
+        self.end_founding(generation).map(drop)
+    }
+
+    /// Records the generation of the running cluster. Returns `false` if a restore has used a later
+    /// generation already.
+    pub(super) fn record_generation(
+        &self,
+        running: Generation,
+    ) -> Result<bool, ClusterFolderError> {
+        let last = self.last_generation().unwrap_or(0);
+        if running.0 > last || !self.has_run() {
+            write(&self.root.join(GENERATION), &format!("{running}\n"), PLAIN)?;
+        }
+        Ok(running.0 >= last)
     }
 
     /// Prepares the files of all hosts for a new cluster, in a generation later than the folder's
@@ -81,43 +97,48 @@ impl ClusterFolder {
         let spec = read_stored_cluster(&self.spec_file()).map_err(|error| error.to_string())?;
         let authority = self.authority(&spec).map_err(|error| error.to_string())?;
 
-        // The hosts' keys stay within the folder, and the authority's key is not copied.
-        let copy = tempfile::Builder::new()
-            .prefix(".rehearsal-")
-            .tempdir_in(&self.root);
-        let copy = copy.map_err(|error| ClusterFolderError::at(&self.root)(error).to_string())?;
-
-        let rehearse = || {
-            folder(&copy.path().join("authority"))?;
-            let files = [
-                "cluster.toml",
-                GENERATION,
-                exclusions_file::NAME,
-                "authority/ca.pem",
-                "authority/issued",
-            ];
-            for name in files.into_iter().chain(["hosts", "people"]) {
-                copy_tree(&self.root.join(name), &copy.path().join(name), DEPTH)?;
-            }
-
-            let rehearsal = Self {
-                is_quiet: true,
-                ..Self::at(copy.path())
-            };
-            let problem = rehearsal
-                .restore_with(&authority, admin, None)?
-                .problems
-                .into_iter()
-                .next();
-            problem.map_or(Ok(()), |problem| Err(ClusterFolderError::from(problem)))
+        let copy = self.temporary_copy().map_err(|error| error.to_string())?;
+        let problem = match copy.folder.restore_with(&authority, admin, None) {
+            Ok(restored) => restored.problems.first().map(ToString::to_string),
+            Err(error) => Some(error.to_string()),
         };
+        problem.map_or(Ok(()), |problem| Err(copy.folder.with_real_paths(&problem)))
+    }
 
-        rehearse().map_err(|error| {
-            error.to_string().replace(
-                &*copy.path().to_string_lossy(),
-                &self.root.to_string_lossy(),
-            )
+    /// Copies the folder. The hosts' keys stay within the folder, and the authority's key is not
+    /// copied.
+    pub fn temporary_copy(&self) -> Result<TemporaryFolder, ClusterFolderError> {
+        let directory = tempfile::Builder::new()
+            .prefix(".rehearsal-")
+            .tempdir_in(&self.root)
+            .map_err(ClusterFolderError::at(&self.root))?;
+
+        folder(&directory.path().join("authority"))?;
+        let files = [
+            "cluster.toml",
+            CHECKSUMS,
+            GENERATION,
+            exclusions_file::NAME,
+            "authority/ca.pem",
+            "authority/issued",
+        ];
+        for name in files.into_iter().chain(["hosts", "people"]) {
+            copy_tree(&self.root.join(name), &directory.path().join(name), DEPTH)?;
+        }
+
+        Ok(TemporaryFolder {
+            folder: Self {
+                original: Some(self.root.clone()),
+                ..Self::at(directory.path())
+            },
+            _directory: directory,
         })
+    }
+
+    /// Replaces the paths of a temporary copy in a message with those of the real folder.
+    pub fn with_real_paths(&self, message: &str) -> String {
+        let real = self.original.as_ref().unwrap_or(&self.root);
+        message.replace(&*self.root.to_string_lossy(), &real.to_string_lossy())
     }
 
     fn restore_with(

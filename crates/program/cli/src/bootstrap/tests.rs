@@ -1,5 +1,6 @@
 //! Tests of the files that a cluster's folder writes, keeps and renews.
 
+mod following;
 mod restores;
 mod slips;
 

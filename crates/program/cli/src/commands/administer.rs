@@ -5,7 +5,7 @@ pub mod bootstrap;
 pub(crate) mod certificates;
 pub(crate) mod certificates_arguments;
 mod certificates_withdraw;
-mod folder_sync;
+pub(crate) mod folder_sync;
 pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod new_hosts;

@@ -163,13 +163,17 @@ pub struct ReloadArguments {
 /// `check`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite check --config node.toml
+  twinsite check meet/cluster.toml                 either kind of file, on any machine
+  twinsite check --config node.toml                a node's files, and the host that this runs on
   twinsite check --config node.toml --network      once the other nodes are running
   twinsite check --all                             from any machine, for the hosts of a running cluster
   twinsite check --timing                          the profiles that a running cluster can bear
   twinsite check --timing --profile region")]
 pub struct CheckArguments {
-    /// Node configuration file to check
+    /// A cluster.toml or a node.toml, whose content is checked without a host or a cluster
+    #[arg(value_name = "FILE", conflicts_with_all = ["config", "all"])]
+    pub file: Option<PathBuf>,
+    /// Node configuration file to check, together with this host
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Also connect to every remote port that this host needs: other nodes, meeting instances, the

@@ -9,6 +9,7 @@ mod network;
 mod program;
 mod redis;
 mod sandbox;
+mod specification;
 mod user;
 
 use super::arguments::CheckArguments;
@@ -18,13 +19,14 @@ use findings::Findings;
 use margins::Measurements;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::timeout;
 use twinsite_floating_ip::{
     ClientPath, ExpectedHolder, HostFinding, client_path, packets_are_not_forwarded,
     preflight_check, preflight_check_routed,
 };
-use twinsite_model::spec::{DnsProviderKind, validate};
+use twinsite_model::spec::DnsProviderKind;
 use twinsite_model::timing::Inequality;
 use twinsite_model::{FloatingIpName, InterfaceName, NodeId, Profile, Timing};
 use twinsite_node::tasks::{ProviderClients, TlsProbe, destination, may_hold};
@@ -42,7 +44,15 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     if arguments.all {
         return at_cluster(&arguments.client, hosts::run(&arguments.client));
     }
-    let Some(path) = &arguments.config else {
+
+    // A specification describes no single host, so `--config` can check only its content too.
+    let config = arguments.config.as_deref();
+    let named_spec = config.filter(|path| specification::is_specification(path));
+    if let Some(path) = arguments.file.as_deref().or(named_spec) {
+        return check_content(arguments, path);
+    }
+
+    let Some(path) = config else {
         let timing = Timing::of(profile(&arguments.profile)?);
         return show(arguments, None, &timing, &Findings::default(), None);
     };
@@ -52,15 +62,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     let mut found = check_certificate(&loaded, &credentials)?;
     let fits = found.problems.is_empty();
     let owners = crate::runtime::runtime()?.block_on(network::owners(&loaded, &credentials));
-    let unreachable = validate::unreachable_announcements(&loaded.spec);
-    for finding in validate::warnings(&loaded.spec) {
-        let list = if unreachable.contains(&finding) {
-            &mut found.problems
-        } else {
-            &mut found.warnings
-        };
-        list.push(finding.to_string());
-    }
+    found.add(specification::findings(&loaded.spec));
 
     for (ip, HostFinding { forbids, what }) in check_floating_ips(&loaded, &owners) {
         let list = if forbids {
@@ -126,6 +128,16 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
         &found,
         reached,
     )
+}
+
+fn check_content(arguments: &CheckArguments, path: &Path) -> Result<Exit, CliError> {
+    let spec = specification::read(path)?;
+    let found = specification::findings(&spec);
+    let exit = show(arguments, None, &spec.timing(), &found, None)?;
+    if exit == Exit::Done && !arguments.client.json {
+        crate::output::escaped(&format!("{} is valid", path.display()))?;
+    }
+    Ok(exit)
 }
 
 /// Prints the findings. `of` is the node, and whether its certificate is usable.

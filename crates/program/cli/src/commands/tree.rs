@@ -12,6 +12,7 @@ use super::arguments::{
 use super::configure::adapt::AdaptArguments;
 use super::configure::schema::SchemaArguments;
 use super::configure::spec_arguments::{ApplyArguments, SpecCommand};
+use super::deploy::DeployArguments;
 use super::drill::arguments::DrillCommand;
 use super::drill::cleanup::CleanupArguments;
 use super::inspect::bundle::BundleArguments;
@@ -47,7 +48,7 @@ Every day:
 Look closer:   top, watch, rto, support-bundle
 Steer:         pause, resume, abort, breaker, sessions, redis
 Configure:     spec, certificate, notify, render, adapt, schema
-Hosts:         init, check, members, invite, join, credentials
+Hosts:         init, deploy, check, members, invite, join, credentials
 Disasters:     backup, recover, restore
 Rehearse:      demo, drill, lab, shadow, simulate-provider, sim
 Services:      node, reload, guardian, redis-endpoint
@@ -90,6 +91,8 @@ pub enum CliCommand {
     Sim(SimArguments),
     /// Create a cluster: its certificate authority, its specification and the files for each host
     Init(InitArguments),
+    /// Make the hosts match the cluster's folder, through SSH: package, files, Redis and firewall
+    Deploy(DeployArguments),
     /// Send one host its files over the network, using a single-use token
     Invite(InviteArguments),
     /// Fetch this host's files with a token from `twinsite invite`

@@ -12,6 +12,7 @@ use std::time::Duration;
 use twinsite_cluster_tasks::{QuorumWatch, record_task_progress, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_node_config::config::NodeConfig;
+use twinsite_node_config::founding;
 use twinsite_node_config::known_spec::KnownSpec;
 use twinsite_node_config::redis_settings::EndpointSettings;
 
@@ -51,6 +52,10 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
         let store = tokio::task::spawn_blocking(move || {
             EndpointSettings::store(EndpointSettings::of(&spec).as_ref(), &config.data)?;
             KnownSpec::store(&config, me, &spec)?;
+
+            if is_first && let Err(error) = founding::record(&config) {
+                tracing::warn!(%error, "founding not recorded; remove `bootstrap` from node.toml");
+            }
 
             // The agreed specification overrides this host's `cluster.toml`. Whoever has edited
             // that file may expect an effect, and is warned once.

@@ -18,6 +18,7 @@ use twinsite_consensus::{
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{Incarnation, Timing};
 use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::founding;
 use twinsite_node_config::live_credentials::LiveCredentials;
 use twinsite_node_config::telemetry;
 use twinsite_scheduling::raise_thread_priority;
@@ -119,10 +120,10 @@ pub(super) async fn prepare_consensus(
     );
     options.membership = credentials.membership().clone();
     options.bias = bias(loaded);
-    options.founding = loaded
-        .node
-        .bootstrap
-        .then(|| FoundingPlan::of(&loaded.spec));
+    options.founding = founding::is_permitted(&loaded.node).then(|| FoundingPlan::of(&loaded.spec));
+    if let Some(advice) = founding::advice_for_empty_host(&loaded.node) {
+        tracing::info!("{advice}");
+    }
 
     // The preparation computes for up to 200 ms. At real-time priority it would stall every other
     // process of the host, so it runs on an ordinary thread. The tasks that it spawns go to the

@@ -94,7 +94,10 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
     ("founding::tutorial", &[PYTHON]),
     ("meetings", &[REDIS, SOCKET_IO]),
     ("operation::alarm_delivery", &[IP]),
-    ("operation::lifecycle", &[IP, CURL, PEBBLE, DebianRoot]),
+    (
+        "operation::lifecycle",
+        &[IP, NFT, SCP, CURL, PEBBLE, DebianRoot],
+    ),
     ("operation::monitoring::rules", &[PROMTOOL]),
     ("operation::package", &[BUILDAH, DebianRoot]),
     ("operation::playbooks", &[IP, ANSIBLE, DebianRoot]),

@@ -13,7 +13,7 @@ use twinsite_node_config::certificate_status::CertificateStatus;
 use twinsite_node_config::config;
 
 /// Returns a folder as `init` leaves it.
-fn initial() -> (TempDir, ClusterFolder, ClusterSpec) {
+pub(super) fn initial() -> (TempDir, ClusterFolder, ClusterSpec) {
     let home = tempfile::tempdir().unwrap();
     let folder = ClusterFolder::at(home.path());
     founded(&folder);
@@ -27,7 +27,7 @@ fn serial(folder: &ClusterFolder, file: &str) -> CertificateSerial {
         .serial
 }
 
-fn withdraw(folder: &ClusterFolder, file: &str) -> CertificateSerial {
+pub(super) fn withdraw(folder: &ClusterFolder, file: &str) -> CertificateSerial {
     let serial = serial(folder, file);
     let withdrawal = Withdrawal {
         since: WallTime(1),

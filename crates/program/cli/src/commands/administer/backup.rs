@@ -9,6 +9,7 @@ use crate::error::{CliError, Exit};
 use crate::output;
 use clap::Args;
 use std::path::PathBuf;
+use twinsite_api::Client;
 use twinsite_model::PersonName;
 
 /// `backup`.
@@ -36,7 +37,7 @@ pub struct BackupArguments {
 /// `restore`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite restore --folder meet                     then copy the files and start the hosts
+  twinsite restore --folder meet                     then run `twinsite deploy`
 
 Use this only if all hosts have lost their data. If one still has it, `twinsite recover` on that host loses
 less. The new cluster starts in the next generation, so that Redis and the meeting instances accept it as
@@ -65,9 +66,15 @@ pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
         &client_file(&folder, arguments.client.client.as_deref())?,
     )?;
 
+    output::line(&back_up(&folder, &client).await?)?;
+    Ok(Exit::Done)
+}
+
+/// Saves the cluster in its folder, and tries a restore. Returns a line that describes the result.
+pub(crate) async fn back_up(folder: &ClusterFolder, client: &Client) -> Result<String, CliError> {
     // A folder whose key is kept elsewhere is still brought up to date.
-    let (spec, revision) = sync_folder(&folder, &client).await?;
-    let root = arguments.folder.display();
+    let (spec, revision) = sync_folder(folder, client).await?;
+    let root = folder.root.display();
     folder
         .rehearse_restore(&first_admin()?)
         .map_err(|problem| {
@@ -76,13 +83,12 @@ pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
             ))
         })?;
 
-    output::line(&format!(
+    Ok(format!(
         "{} now holds the specification of cluster {} at revision {revision}, and a trial \
          restore succeeded; keep a copy of {root} outside the cluster's sites",
         folder.spec_file().display(),
         spec.cluster
-    ))?;
-    Ok(Exit::Done)
+    ))
 }
 
 /// `twinsite restore`.
@@ -100,7 +106,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
         spec.cluster
     ))?;
     output::line("Every host must have an empty /var/lib/twinsite. Then:\n")?;
-    print_next_steps(&folder.spec_file(), spec, &restored.files)?;
+    print_next_steps(&folder, spec, &restored.files)?;
     Ok(Exit::Done)
 }
 

@@ -5,7 +5,7 @@ use super::certificates_arguments::CertifyArguments;
 use super::folder_sync::{folder_client, sync_folder};
 use crate::bootstrap::{
     ClusterFolder, FloatingIpDraft, GeneratedFiles, Invitation, InvitationToken, ServiceKind,
-    SiteValues, SpecDraft, accept, keep_copy, mode_of, write_atomically,
+    SiteValues, SpecDraft, accept, keep_copy, mode_of, redis_servers, write_atomically,
 };
 use crate::client_file::ClientFile;
 use crate::commands::arguments::ProfileArgument;
@@ -26,6 +26,9 @@ use twinsite_node_config::config::{parse_cluster, read_cluster_text, read_stored
 
 /// Default port on which an invitation listens.
 const INVITATION_PORT: u16 = 7_109;
+
+/// Maximum size of the file with a webhook's URL.
+const URL_BYTES_MAX: usize = 4_096;
 
 const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 
@@ -115,6 +118,12 @@ pub struct InitArguments {
     /// Redis that stores room placement [default: the cluster's replicated state]
     #[arg(long, value_name = "URL")]
     pub redis: Option<String>,
+    /// Let the cluster run a Redis for logins, with a server at each site and a generated password
+    #[arg(long)]
+    pub managed_redis: bool,
+    /// File with the URL of a webhook that gets the notifications, such as that of a chat
+    #[arg(long, value_name = "FILE")]
+    pub webhook_file: Option<PathBuf>,
     /// Timing profile, by the distance between the sites
     #[arg(long, value_enum, default_value_t = ProfileArgument::Wan)]
     pub profile: ProfileArgument,
@@ -215,7 +224,7 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
     };
     folder.lists_instances = arguments.service.instances_announce();
 
-    let (file, text, is_new) = match &arguments.spec {
+    let (file, mut text, is_new) = match &arguments.spec {
         Some(file) => (file.clone(), read_cluster_text(file)?, false),
         None => (
             folder.spec_file(),
@@ -226,7 +235,16 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
         ),
     };
 
-    let spec = parse_cluster(&file, &text)?;
+    let mut spec = parse_cluster(&file, &text)?;
+    let is_folders_text = read_cluster_text(&folder.spec_file()).is_ok_and(|known| known == text);
+    let adds_servers = arguments.managed_redis && spec.redis.servers.is_empty();
+    if adds_servers {
+        text += &redis_servers(&spec);
+        spec = parse_cluster(&file, &text)?;
+    }
+    let webhook = arguments.webhook_file.as_deref().map(read_webhook_url);
+    let webhook = webhook.transpose()?;
+
     let is_first = folder.is_new();
     if !is_first {
         // A folder without its key stays unchanged.
@@ -236,10 +254,21 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
 
     if is_new {
         folder.write_initial_spec(&text)?;
+    } else if adds_servers && is_folders_text {
+        // The new text contains the former one, which therefore needs no copy.
+        let path = folder.spec_file();
+        write_atomically(&path, &text, 0o644).map_err(|source| CliError::Write { path, source })?;
     }
     folder.create_authority(&spec)?;
 
     let founded = folder.generate(&spec, &text, &folder.authority(&spec)?, &arguments.me)?;
+    if arguments.managed_redis {
+        folder.add_managed_redis(&spec)?;
+    }
+    if let Some(url) = &webhook {
+        folder.add_webhook(&spec, url)?;
+    }
+
     if is_first {
         output::line(
             "created a new certificate authority: these files are for a new cluster, and fit no \
@@ -263,8 +292,24 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
              address; set `client_ips` at each [[tcp_route]] that is not public",
         )?;
     }
-    print_next_steps(&file, &spec, &founded)?;
+    print_next_steps(&folder, &spec, &founded)?;
     Ok(Exit::Done)
+}
+
+/// Reads a webhook's URL. The URL is a secret, so no message repeats it.
+fn read_webhook_url(path: &Path) -> Result<String, CliError> {
+    let text = twinsite_diagnostics::read_text(path, URL_BYTES_MAX)?;
+    let url = text.trim();
+    let is_url = url
+        .parse::<http::Uri>()
+        .is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+    if !is_url {
+        return Err(CliError::Usage(format!(
+            "--webhook-file {}: write only one URL into the file, beginning with https://",
+            path.display()
+        )));
+    }
+    Ok(url.to_owned())
 }
 
 /// Refuses to rename a cluster that has run, because that would replace every key in its folder.
@@ -323,13 +368,17 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
 
 /// Prints a summary and the commands to run next.
 pub(super) fn print_next_steps(
-    file: &Path,
+    folder: &ClusterFolder,
     spec: &ClusterSpec,
     founded: &GeneratedFiles,
 ) -> Result<(), CliError> {
+    let file = folder.spec_file();
+    let folder = shell_path(&folder.root);
     output::line(&format!(
         "cluster {}: {} hosts. Review {}, which holds the whole specification.\n\n\
-         Copy each host's files to it; they include its private key:\n",
+         Then set up all hosts through SSH:\n\n\
+         \x20 twinsite deploy --folder {folder} --user root --package FILE.deb\n\n\
+         To do that by hand instead, copy each host's files to it; they include its private key:\n",
         spec.cluster,
         founded.hosts.len(),
         file.display()
@@ -349,7 +398,6 @@ pub(super) fn print_next_steps(
 
     print_dns_records(spec)?;
     let Some(client) = founded.client.as_deref().map(shell_path) else {
-        let folder = shell_path(file.parent().unwrap_or(file));
         return output::line(&format!(
             "and on this machine, because every admin is withdrawn:\n\n  twinsite credentials \
              issue NAME --role admin --folder {folder}"

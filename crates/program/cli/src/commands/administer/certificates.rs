@@ -3,7 +3,7 @@
 use super::certificates_arguments::{
     CertificateListArguments, CertificatesCommand, InstallArguments, RenewArguments,
 };
-use super::folder_sync::{folder_client, sync_exclusions};
+use super::folder_sync::{folder_client, sync_exclusions, try_to_follow};
 use crate::bootstrap::{ClusterFolder, RenewedCertificate};
 use crate::client_file::{ClientFile, client};
 use crate::commands::connect::{agreed_spec, client_file, connect};
@@ -42,6 +42,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
     let spec = match agreed_spec(&cluster).await {
         Ok(spec) => {
             sync_exclusions(&folder, &cluster).await?;
+            try_to_follow(Some(&folder), &cluster).await;
             spec
         }
         Err(error) => {

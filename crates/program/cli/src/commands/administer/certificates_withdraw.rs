@@ -2,7 +2,7 @@
 //! folder lists the others.
 
 use super::certificates_arguments::WithdrawArguments;
-use super::folder_sync::{cluster_exclusions, record_exclusions};
+use super::folder_sync::{cluster_exclusions, find_folder, record_exclusions, try_to_follow};
 use super::remains::NodeRemains;
 use crate::bootstrap::ClusterFolder;
 use crate::client_file::{ClientFile, client};
@@ -11,7 +11,6 @@ use crate::error::{CliError, Exit};
 use crate::output;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::path::Path;
 use twinsite_api::v1;
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
@@ -31,6 +30,7 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
     let spec = stored_spec(before.state.as_ref().map_or("", |state| &state.spec_json))?;
 
     let folder = find_folder(arguments.folder.as_deref(), &file)?;
+    try_to_follow(folder.as_ref(), &client).await;
     let known = KnownCertificates::collect(cluster, &spec, &file, folder.as_ref())?;
     let serials = known.select(&arguments.target, arguments.force)?;
     let mut revision = 0;
@@ -291,32 +291,4 @@ impl KnownCertificates {
 /// Returns a holder without its role.
 fn name(holder: &str) -> &str {
     holder.split_once(' ').map_or(holder, |(_, name)| name)
-}
-
-/// Finds the folder that issued the caller's certificate. Another cluster's folder would give wrong
-/// serial numbers.
-pub(super) fn find_folder(
-    named: Option<&Path>,
-    file: &ClientFile,
-) -> Result<Option<ClusterFolder>, CliError> {
-    let credentials = live_credentials::of_command(&file.tls)?;
-    let path = &file.tls.cert;
-    let certificate = credentials.cert();
-    let open =
-        |root: &Path| Some(ClusterFolder::at(root)).filter(|folder| folder.has_signed(certificate));
-    let Some(root) = named else {
-        return Ok(path
-            .ancestors()
-            .skip(1)
-            .chain([Path::new("meet")])
-            .find_map(open));
-    };
-
-    open(root).map(Some).ok_or_else(|| {
-        CliError::Usage(format!(
-            "{} does not hold the authority of your certificate: name the folder that `twinsite \
-             init` created for this cluster",
-            root.display()
-        ))
-    })
 }

@@ -1,7 +1,6 @@
 //! `twinsite members`: lists, adds, removes and replaces members.
 
-use super::certificates_withdraw::find_folder;
-use super::folder_sync::{cluster_exclusions, record_exclusions};
+use super::folder_sync::{cluster_exclusions, find_folder, record_exclusions, try_to_follow};
 use super::new_hosts::{add_at_site, put_node, replace};
 use super::remains::NodeRemains;
 use super::retire::{ASK_EVERY, retire};
@@ -48,6 +47,7 @@ pub(crate) async fn remove(arguments: &RemoveArguments) -> Result<Exit, CliError
     }
 
     let folder = find_folder(None, &file)?;
+    try_to_follow(folder.as_ref(), &client).await;
     let mut exclusions = cluster_exclusions(&client).await?;
     let revision = retire(&client, node, name).await?;
     exclusions.removed.insert(node, name.parse().ok());

@@ -204,7 +204,8 @@ async fn deliver_files(
         .await?;
     } else {
         output::line(&format!(
-            "Install the package on the new host, copy its files to it, and start it:\n\n\
+            "Run `twinsite deploy`. Or install the package on the new host, copy its files to it, \
+             and start it:\n\n\
              \x20 {}\n\
              \x20 systemctl enable --now twinsite-guardian twinsite-node\n",
             super::bootstrap::copy_command(&folder.host(&node.name), node.peer.ip())

@@ -6,6 +6,7 @@ use std::path::Path;
 use twinsite_diagnostics::{one_line, read_text};
 use twinsite_model::spec::{RouteSpec, matches_wildcards};
 use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::founding;
 use twinsite_node_config::known_spec::KnownSpec;
 
 /// Maximum size of a file with a password, token or URL.
@@ -26,6 +27,7 @@ pub(super) fn check_files(loaded: &HostConfig) -> Findings {
             .iter()
             .filter_map(published_dot_file)
             .chain(KnownSpec::ignored_file(&loaded.node))
+            .chain(founding::advice_for_empty_host(&loaded.node))
             .collect(),
     }
 }

@@ -20,6 +20,7 @@ use twinsite_floating_ip::{HostListener, HostListeners, boot_now, is_virtual_mac
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, NodeId};
 use twinsite_node_config::config::{NodeConfig, read_node};
+use twinsite_node_config::founding;
 use twinsite_notify::{NotificationTarget, send_heartbeat};
 use twinsite_proxy::{CertificateFinding, check_certificates};
 
@@ -249,7 +250,8 @@ fn inspect(
         obstacles: new_obstacles.into_iter().collect(),
         // `bootstrap` lets a node found a cluster. `node.toml` is read again, because the operator
         // may have removed that key since the start. An unreadable file counts as unchanged.
-        bootstrap: config.bootstrap && read_node(&config.file).map_or(true, |file| file.bootstrap),
+        bootstrap: founding::is_permitted(config)
+            && read_node(&config.file).map_or(true, |file| file.bootstrap),
         margins: Some(margins(shared, spec)),
         ..v1::HostCheck::default()
     }

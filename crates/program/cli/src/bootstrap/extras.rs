@@ -1,0 +1,126 @@
+//! Adds the managed Redis and a webhook to the hosts' folders.
+
+use super::error::ClusterFolderError;
+use super::folder::{ClusterFolder, PLAIN, SECRET, read, write};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use twinsite_model::{ClusterSpec, NodeName};
+
+/// The configuration of a managed Redis server, in its host's folder.
+pub(crate) const REDIS_CONFIG: &str = "redis-twinsite.conf";
+const REDIS_EXAMPLE: &str = include_str!("../../../../../deploy/example/redis-twinsite.conf");
+const REDIS_PASSWORD: &str = "credentials/redis.password";
+const REDIS_PORT: u16 = 6_380;
+const WEBHOOK: &str = "credentials/webhook";
+
+/// Returns the tables of a Redis server on the first host of the first two serving sites.
+pub(crate) fn redis_servers(spec: &ClusterSpec) -> String {
+    let hosts = spec.sites.iter().filter_map(|site| {
+        let mut nodes = spec.nodes.iter();
+        nodes.find(|node| node.site == site.name && node.kind.may_own())
+    });
+
+    let mut text = String::new();
+    for node in hosts.take(2) {
+        let address = SocketAddr::new(node.peer.ip(), REDIS_PORT);
+        text += &format!("\n[[redis.server]]\nnode = \"{}\"\n", node.name);
+        text += &format!("address = \"{address}\"\n");
+    }
+    text
+}
+
+impl ClusterFolder {
+    /// Gives each serving host the password and an endpoint, and each server its configuration.
+    /// Existing files stay.
+    pub fn add_managed_redis(&self, spec: &ClusterSpec) -> Result<(), ClusterFolderError> {
+        let password = self.redis_password(spec)?;
+        for node in spec.nodes.iter().filter(|node| node.kind.serves()) {
+            let home = self.host(&node.name);
+            if !home.join(REDIS_PASSWORD).exists() {
+                write(&home.join(REDIS_PASSWORD), &format!("{password}\n"), SECRET)?;
+            }
+            self.add_table(
+                &node.name,
+                "[redis]",
+                "[redis]\nlisten = \"127.0.0.1:6379\"",
+            )?;
+
+            if let Some(server) = spec.redis_server(node.id)
+                && !home.join(REDIS_CONFIG).exists()
+            {
+                let text = redis_config(server.address, &password);
+                write(&home.join(REDIS_CONFIG), &text, SECRET)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the password that a host already has, or else a new one.
+    fn redis_password(&self, spec: &ClusterSpec) -> Result<String, ClusterFolderError> {
+        let homes = spec.nodes.iter().map(|node| self.host(&node.name));
+        let mut files = homes.map(|home| home.join(REDIS_PASSWORD));
+        if let Some(file) = files.find(|file| file.exists()) {
+            return Ok(read(&file)?
+                .trim_start_matches('\u{feff}')
+                .trim()
+                .to_owned());
+        }
+
+        let mut bytes = [0; 24];
+        let filled =
+            getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()));
+        filled.map_err(ClusterFolderError::at(&self.root))?;
+        Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))
+    }
+
+    /// Lets the Redis server of a replaced host listen at the new machine's address.
+    pub(super) fn move_redis(
+        &self,
+        name: &NodeName,
+        from: IpAddr,
+        to: IpAddr,
+    ) -> Result<(), ClusterFolderError> {
+        let path = self.host(name).join(REDIS_CONFIG);
+        if !path.exists() {
+            return Ok(());
+        }
+
+        let text = read(&path)?.replace(&format!("bind {from} "), &format!("bind {to} "));
+        write(&path, &text, SECRET)
+    }
+
+    /// Lets every voter notify a webhook. The URL replaces an earlier one.
+    pub fn add_webhook(&self, spec: &ClusterSpec, url: &str) -> Result<(), ClusterFolderError> {
+        let key = format!("url_file = \"{WEBHOOK}\"");
+        for node in spec.nodes.iter().filter(|node| node.kind.votes()) {
+            let path = self.host(&node.name).join(WEBHOOK);
+            write(&path, &format!("{url}\n"), SECRET)?;
+            self.add_table(&node.name, &key, &format!("[[notify.webhook]]\n{key}"))?;
+        }
+        Ok(())
+    }
+
+    /// Adds a table to a host's `node.toml`, unless a line there begins with `sign`.
+    fn add_table(
+        &self,
+        name: &NodeName,
+        sign: &str,
+        table: &str,
+    ) -> Result<(), ClusterFolderError> {
+        let path = self.host(name).join("node.toml");
+        let text = read(&path)?;
+        if text.lines().any(|line| line.trim_start().starts_with(sign)) {
+            return Ok(());
+        }
+        write(&path, &format!("{text}\n{table}\n"), PLAIN)
+    }
+}
+
+fn redis_config(address: SocketAddr, password: &str) -> String {
+    let password = password.replace('\\', "\\\\").replace('"', "\\\"");
+    REDIS_EXAMPLE
+        .replace("bind 10.1.0.1 ", &format!("bind {} ", address.ip()))
+        .replace("port 6380", &format!("port {}", address.port()))
+        .replace("CHANGE-ME", &format!("\"{password}\""))
+}

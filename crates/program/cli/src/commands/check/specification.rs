@@ -1,0 +1,59 @@
+//! Checks a file by its content alone, without a host or a cluster.
+
+use super::findings::Findings;
+use crate::error::CliError;
+use std::path::Path;
+use twinsite_model::ClusterSpec;
+use twinsite_model::spec::validate;
+use twinsite_node_config::config;
+
+/// Whether a file is meant as a `cluster.toml`. A file with a syntax error counts too, so this does
+/// not parse the file.
+pub(super) fn is_specification(path: &Path) -> bool {
+    config::read_cluster_text(path).is_ok_and(|text| is_specification_text(&text))
+}
+
+fn is_specification_text(text: &str) -> bool {
+    let has_key = |wanted: &str| {
+        let mut keys = text
+            .lines()
+            .filter_map(|line| line.split(['=', '#']).next());
+        keys.any(|key| key.trim() == wanted)
+    };
+    !has_key("cluster_file") && ["version", "[[site]]", "[[node]]"].into_iter().any(has_key)
+}
+
+/// Reads a `cluster.toml`, or a `node.toml` with the specification that it names.
+pub(super) fn read(path: &Path) -> Result<ClusterSpec, CliError> {
+    if is_specification(path) {
+        return Ok(config::read_cluster(path)?);
+    }
+    Ok(config::load(path)?.spec)
+}
+
+pub(super) fn findings(spec: &ClusterSpec) -> Findings {
+    let mut found = Findings::default();
+    let unreachable = validate::unreachable_announcements(spec);
+    for finding in validate::warnings(spec) {
+        if unreachable.contains(&finding) {
+            found.problems.push(finding.to_string());
+        } else {
+            found.warnings.push(finding.to_string());
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kind_of_a_file_survives_mistakes() {
+        let cluster = include_str!("../../../../../../deploy/example/cluster.toml");
+        let node = include_str!("../../../../../../deploy/example/node.toml");
+
+        assert!(is_specification_text(&format!("[broken\n{cluster}")));
+        assert!(!is_specification_text(&format!("{node}\n[[site]]")));
+    }
+}

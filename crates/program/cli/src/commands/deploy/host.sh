@@ -1,0 +1,187 @@
+# The steps of `twinsite deploy` on a host. They run as root, and each step is safe to repeat.
+set -eu
+umask 022
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C DEBIAN_FRONTEND=noninteractive
+# Installing a package must not restart other services.
+export NEEDRESTART_SUSPEND=1
+
+config=/etc/twinsite/node.toml
+# Holds the checksums of what was deployed, the steps that are still due, and replaced files.
+state=/var/lib/twinsite-deploy
+
+fail() {
+	printf '%s\n' "$1" >&2
+	exit 1
+}
+
+# Shows a command's output only after a failure. A lost connection then cannot interrupt the command.
+quietly() {
+	output=$("$@" 2>&1 9<&-) || fail "$output"
+}
+
+checksum() {
+	sha256sum | cut -d ' ' -f 1
+}
+
+# Prints the version of a package, if the package is completely installed.
+version_of() {
+	dpkg-query --show --showformat='${db:Status-Status} ${Version}\n' "$1" 2>/dev/null | sed -n 's/^installed //p'
+}
+
+# Waits for a step that an interrupted run has left running.
+lock() {
+	[ -d "$state" ] || return 0
+	exec 9<"$state"
+	flock --wait 600 9 || fail "another \`twinsite deploy\` is working on this host"
+}
+
+begin_change() {
+	mkdir -p -m 700 "$state"
+	lock
+}
+
+# write PATH MODE GROUP: replaces a file with the input, atomically.
+write() {
+	temporary=${1%/*}/.twinsite-new
+	(umask 077 && rm -f "$temporary" && cat >"$temporary")
+	chown "root:$3" "$temporary"
+	chmod "$2" "$temporary"
+	sync "$temporary"
+	mv --no-target-directory "$temporary" "$1"
+}
+
+# record NAME TEXT
+record() {
+	printf '%s\n' "$2" | write "$state/$1" 600 root
+}
+
+firewall_rules() {
+	twinsite render firewall --config "$config"
+	cat /etc/twinsite/firewall.nft 2>/dev/null || true
+}
+
+# survey DATA-DIRECTORY: prints the facts about this host, as lines of a key and its values.
+survey() {
+	command -v apt-get >/dev/null || fail "the host has no apt-get; install Debian 12 or newer, or set it up by hand"
+	[ -d /run/systemd/system ] || fail "the host does not run systemd; set it up by hand"
+	dpkg --compare-versions "$(version_of systemd)" ge 251 || fail "its systemd is older than 251; upgrade to Debian 12 or Ubuntu 24.04"
+	lock
+
+	echo
+	echo "architecture $(dpkg --print-architecture)"
+	echo "version $(version_of twinsite)"
+	for package in ca-certificates nftables redis-server; do
+		[ -z "$(version_of "$package")" ] || echo "installed $package"
+	done
+	for unit in twinsite-node twinsite-guardian twinsite-redis-endpoint twinsite-firewall redis-server@twinsite; do
+		! systemctl --quiet is-active "$unit" || echo "active $unit"
+		! systemctl --quiet is-enabled "$unit" 2>/dev/null || echo "enabled $unit"
+	done
+	# The state 0A is LISTEN, and the port is hexadecimal.
+	cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk '$4 == "0A" { sub(/.*:/, "", $2); print "listening", $2 }'
+
+	[ -z "$(ls -A "$1" 2>/dev/null)" ] || echo "has data"
+	[ ! -e "$1/specification" ] || echo "has specification"
+	[ ! -e "$1/node.sock" ] || echo "has control-socket"
+	echo "certificate $(base64 --wrap=0 /etc/twinsite/credentials/node.pem 2>/dev/null)"
+	if [ -e "$config" ]; then
+		echo "settings $(grep --text --invert-match '^bootstrap' "$config" | checksum)"
+		echo "firewall $(firewall_rules 2>/dev/null | checksum)"
+	fi
+
+	for name in files package firewall due redis; do
+		echo "recorded-$name $(cat "$state/$name" 2>/dev/null)"
+	done
+}
+
+# survey_file KEY PATH
+survey_file() {
+	[ ! -e "$2" ] || echo "$1 $(checksum <"$2")"
+}
+
+# survey_version VERSION
+survey_version() {
+	! dpkg --compare-versions "$(version_of twinsite)" gt "$1" || printf 'newer-than %s\n' "$1"
+}
+
+apt_install() {
+	# A power cut may have interrupted the last installation. apt-get reports what this does not repair.
+	dpkg --force-confold --configure --pending >/dev/null 2>&1 || true
+	quietly apt-get install --yes --quiet --no-install-recommends --no-remove \
+		--option DPkg::Lock::Timeout=300 --option DPkg::Options::=--force-confold "$@"
+}
+
+# Debian would start its default server at the endpoint's port.
+prevent_default_redis() {
+	quietly systemctl mask redis-server.service
+}
+
+# install_dependencies PACKAGE...
+install_dependencies() {
+	# One broken source must not block the others.
+	apt-get update >/dev/null 2>&1 || true
+	apt_install "$@"
+}
+
+# install_package CHECKSUM
+install_package() {
+	[ "$(checksum <"$state/package.deb")" = "$1" ] || fail "the package arrived damaged"
+	apt_install --reinstall "$state/package.deb"
+	record package "$1"
+	rm "$state/package.deb"
+}
+
+# put_file PATH MODE GROUP BASE64
+put_file() {
+	copy=$state/previous$1
+	mkdir -p "${1%/*}" "${copy%/*}"
+	rm -f "$copy"
+	[ ! -e "$1" ] || cp --archive "$1" "$copy"
+	printf %s "$4" | base64 --decode | write "$1" "$2" "$3"
+}
+
+# keep_copy PATH: keeps a file that was changed on this host. Earlier copies get numbers.
+keep_copy() {
+	mkdir -p "$state/overwritten"
+	cp --archive --parents --backup=numbered "$1" "$state/overwritten"
+}
+
+# restore_file PATH: undoes the last put_file.
+restore_file() {
+	if [ -e "$state/previous$1" ]; then
+		cp --archive --remove-destination "$state/previous$1" "$1"
+	else
+		rm -f "$1"
+	fi
+}
+
+check() {
+	output=$(twinsite check --config "$config" 2>&1) ||
+		fail "$(printf '%s\n' "$output" | grep --invert-match '^warning: \|^node ')"
+}
+
+# load_firewall SSH-PORT
+load_firewall() {
+	if firewall_rules | grep --quiet "^ *tcp dport $1 .*drop"; then
+		fail "the firewall would close the SSH port $1; correct that port in the specification, or add --no-firewall"
+	fi
+	quietly systemctl enable twinsite-firewall
+	control reload-or-restart twinsite-firewall
+	record firewall "$(firewall_rules | checksum)"
+}
+
+# control VERB UNIT
+control() {
+	systemctl reset-failed "$2" 2>/dev/null || true
+	systemctl "$1" "$2" >/dev/null 2>&1 || fail "\`systemctl $1 $2\` failed; \`journalctl --unit $2\` on that host has the cause"
+}
+
+# enable_unit UNIT
+enable_unit() {
+	quietly systemctl enable "$1"
+	control start "$1"
+}
+
+install_certificate() {
+	quietly twinsite credentials install
+}

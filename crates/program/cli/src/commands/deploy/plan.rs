@@ -1,0 +1,368 @@
+//! Turns the difference between a host and its folder into steps. This module has no I/O.
+
+use super::package::Package;
+use super::survey::{ENDPOINT, FIREWALL, GUARDIAN, NODE, REDIS, Survey};
+use super::wanted::{FileKind, WantedFile, WantedHost};
+use twinsite_model::NodeName;
+
+#[derive(Clone, Copy)]
+pub(super) struct PlanOptions<'a> {
+    pub(super) packages: &'a [Package],
+    /// Whether files that were changed on the host are replaced.
+    pub(super) overwrites: bool,
+    pub(super) has_firewall: bool,
+}
+
+/// The way in which a running node takes up its changes. The ways are ordered by their cost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) enum Activation {
+    #[default]
+    None,
+    Certificate,
+    Reload,
+    Restart,
+    RestartWithRedis,
+}
+
+impl Activation {
+    const ALL: [Self; 5] = [
+        Self::None,
+        Self::Certificate,
+        Self::Reload,
+        Self::Restart,
+        Self::RestartWithRedis,
+    ];
+
+    /// Returns the word with which a host records that this activation is due.
+    pub(super) const fn as_str(self) -> &'static str {
+        match self {
+            Self::None => "",
+            Self::Certificate => "certificate",
+            Self::Reload => "reload",
+            Self::Restart => "restart",
+            Self::RestartWithRedis => "restart-with-redis",
+        }
+    }
+
+    const fn description(self) -> Option<&'static str> {
+        match self {
+            Self::None => None,
+            Self::Certificate => Some("load the certificate"),
+            Self::Reload => Some("reload the node"),
+            Self::Restart => Some("restart the node for its secrets; its clients reconnect"),
+            Self::RestartWithRedis => Some("restart Redis and the node; its clients reconnect"),
+        }
+    }
+}
+
+pub(super) struct FileChange {
+    pub(super) file: WantedFile,
+    /// Whether the host's version may be somebody's work, of which the host keeps a copy.
+    pub(super) is_overwrite: bool,
+}
+
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
+pub(super) struct HostPlan {
+    /// Whether the host's node runs as a member of the cluster.
+    pub(super) is_running: bool,
+    /// Whether an earlier run has left this host unfinished.
+    pub(super) is_unfinished: bool,
+    /// Debian's packages that the host lacks.
+    pub(super) dependencies: Vec<&'static str>,
+    pub(super) package: Option<Package>,
+    pub(super) files: Vec<FileChange>,
+    /// The receipts of the folder's files, and of the versions that the host may have meanwhile.
+    pub(super) receipts: Vec<String>,
+    pub(super) former_receipts: Vec<String>,
+    pub(super) manages_redis: bool,
+    pub(super) loads_firewall: bool,
+    /// The units to enable and start, in order.
+    pub(super) units: Vec<&'static str>,
+    pub(super) activation: Activation,
+    /// Differences that stay.
+    pub(super) notes: Vec<String>,
+}
+
+impl HostPlan {
+    /// Returns the steps for a host, or the reason why the operator must act first.
+    pub(super) fn new(
+        mut wanted: WantedHost,
+        survey: &Survey,
+        options: PlanOptions<'_>,
+    ) -> Result<Self, String> {
+        let is_due = |activation: &Activation| survey.lists("recorded-due", activation.as_str());
+        let due = Activation::ALL.into_iter().find(is_due);
+        let recorded = survey.values("recorded-files");
+        let mut plan = Self {
+            is_running: survey.is_active(NODE) && survey.has_joined(),
+            is_unfinished: due.is_some(),
+            activation: due.unwrap_or_default(),
+            former_receipts: recorded.into_iter().map(str::to_owned).collect(),
+            ..Self::default()
+        };
+
+        plan.add_package(survey, options.packages)?;
+        plan.add_redis(&mut wanted, survey);
+        plan.add_unit(survey, GUARDIAN);
+        plan.add_unit(survey, NODE);
+        plan.add_endpoint(&wanted, survey)?;
+        plan.add_files(wanted.files, survey, options.overwrites)?;
+        if options.has_firewall {
+            plan.add_firewall(survey);
+        }
+        Ok(plan)
+    }
+
+    fn require(&mut self, activation: Activation) {
+        self.activation = self.activation.max(activation);
+    }
+
+    fn add_dependency(&mut self, survey: &Survey, package: &'static str) {
+        if !survey.lists("installed", package) {
+            self.dependencies.push(package);
+        }
+    }
+
+    fn add_unit(&mut self, survey: &Survey, unit: &'static str) {
+        if !survey.is_active(unit) || !survey.lists("enabled", unit) {
+            self.units.push(unit);
+        }
+    }
+
+    fn add_package(&mut self, survey: &Survey, packages: &[Package]) -> Result<(), String> {
+        self.add_dependency(survey, "ca-certificates");
+        let installed = survey.value("version");
+        if packages.is_empty() {
+            let problem = "the package twinsite is not installed; add --package FILE";
+            return installed.map(drop).ok_or_else(|| problem.to_owned());
+        }
+
+        let architecture = survey.value("architecture").unwrap_or_default();
+        let Some(package) = packages.iter().find(|it| it.architecture == architecture) else {
+            return Err(format!(
+                "no package fits the host's architecture; add a --package for {architecture}"
+            ));
+        };
+        if survey.lists("newer-than", &package.version) {
+            return Err(format!(
+                "the host has version {}, whose data {} may not read; name a newer --package",
+                installed.unwrap_or_default(),
+                package.version
+            ));
+        }
+
+        // Two builds can have the same version.
+        let is_installed = installed == Some(&package.version)
+            && survey.lists("recorded-package", &package.checksum);
+        if !is_installed {
+            self.package = Some(package.clone());
+            self.require(Activation::Reload);
+        }
+        Ok(())
+    }
+
+    /// Decides whether the host's Redis server is ours to set up.
+    fn add_redis(&mut self, wanted: &mut WantedHost, survey: &Survey) {
+        let is_config = |file: &WantedFile| file.kind() == FileKind::RedisConfig;
+        let config = wanted.files.iter().find(|file| is_config(file));
+
+        if let (Some(config), Some(port)) = (config, wanted.redis_port) {
+            let is_ours = survey.value("recorded-redis").is_some()
+                || survey.lists(&config.key(), &config.checksum());
+            let exists = survey.value(&config.key()).is_some() || survey.is_listening(port);
+            self.manages_redis = is_ours || !exists;
+            if !self.manages_redis {
+                self.notes.push(format!(
+                    "the Redis at port {port} was set up by hand, and stays as it is"
+                ));
+            }
+        }
+
+        if self.manages_redis {
+            self.add_dependency(survey, "redis-server");
+            self.add_unit(survey, REDIS);
+        } else {
+            wanted.files.retain(|file| !is_config(file));
+        }
+    }
+
+    fn add_endpoint(&mut self, wanted: &WantedHost, survey: &Survey) -> Result<(), String> {
+        let Some(port) = wanted.endpoint_port else {
+            return Ok(());
+        };
+        if survey.is_listening(port) && !survey.is_active(ENDPOINT) {
+            return Err(format!(
+                "another server, perhaps a Redis, has the endpoint's port {port}; stop that \
+                 server, or change `listen` under [redis] in the folder's node.toml"
+            ));
+        }
+
+        self.add_unit(survey, ENDPOINT);
+        Ok(())
+    }
+
+    fn add_files(
+        &mut self,
+        files: Vec<WantedFile>,
+        survey: &Survey,
+        overwrites: bool,
+    ) -> Result<(), String> {
+        // An invited host has made its own key. Key and certificate work only as a pair.
+        let is_identity = |file: &WantedFile| file.kind() == FileKind::Identity;
+        let has_own_identity = files
+            .iter()
+            .any(|file| is_identity(file) && is_changed_on_host(file, survey));
+        let keeps_identity = has_own_identity && survey.has_joined() && !overwrites;
+        if keeps_identity {
+            self.notes
+                .push("keeps its own certificate and key".to_owned());
+        }
+
+        for file in files {
+            if !(keeps_identity && is_identity(&file)) {
+                self.add_file(file, survey, overwrites)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_file(
+        &mut self,
+        file: WantedFile,
+        survey: &Survey,
+        overwrites: bool,
+    ) -> Result<(), String> {
+        let checksum = file.checksum();
+        let receipt = file.receipt(&checksum);
+        let is_folder_unchanged = survey.lists("recorded-files", &receipt);
+        self.receipts.push(receipt);
+
+        let present = survey.value(&file.key());
+        if present == Some(&checksum) {
+            return Ok(());
+        }
+
+        let kind = file.kind();
+        let path = file.path();
+        let only_ends_founding = kind == FileKind::Settings && survey.lists("settings", &checksum);
+        let is_overwrite = is_changed_on_host(&file, survey) && !only_ends_founding;
+        let is_outdated_copy = kind == FileKind::Generated && !survey.was_deployed();
+        if is_overwrite && !overwrites && !is_outdated_copy {
+            if !is_folder_unchanged {
+                return Err(format!(
+                    "{path} was changed on the host; merge that change into the folder, and add \
+                     --overwrite"
+                ));
+            }
+            self.notes
+                .push(format!("keeps {path}, which was changed there"));
+            return Ok(());
+        }
+
+        if kind == FileKind::RedisPassword && present.is_some() && self.is_running {
+            return Err(
+                "the Redis password cannot change one host at a time; stop twinsite-node \
+                 on all hosts first, or restore the folder's former password"
+                    .to_owned(),
+            );
+        }
+
+        self.require(match kind {
+            FileKind::Settings if only_ends_founding => Activation::None,
+            FileKind::RedisConfig if survey.is_active(REDIS) => Activation::RestartWithRedis,
+            FileKind::Generated
+            | FileKind::ServerCertificate
+            | FileKind::Firewall
+            | FileKind::RedisConfig => Activation::None,
+            FileKind::Identity => Activation::Certificate,
+            FileKind::Settings | FileKind::Other => Activation::Reload,
+            FileKind::Secret | FileKind::RedisPassword => Activation::Restart,
+        });
+        self.files.push(FileChange { file, is_overwrite });
+        Ok(())
+    }
+
+    /// A new host gets the firewall. On any other host, the operator's choice stays.
+    fn add_firewall(&mut self, survey: &Survey) {
+        if survey.has_joined() && !survey.lists("enabled", FIREWALL) {
+            return;
+        }
+
+        self.add_dependency(survey, "nftables");
+        let is_current = survey.value("firewall") == survey.value("recorded-firewall");
+        self.loads_firewall = !survey.is_active(FIREWALL) || !is_current;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.steps().is_empty()
+    }
+
+    /// Whether the running services must be given the certificate files. A reload does not read
+    /// them.
+    pub(super) fn installs_certificate(&self) -> bool {
+        let mut kinds = self.files.iter().map(|change| change.file.kind());
+        self.activation == Activation::Certificate || kinds.any(|kind| kind == FileKind::Identity)
+    }
+
+    /// Whether the host's record of the deployed files is complete.
+    pub(super) fn is_recorded(&self) -> bool {
+        self.receipts == self.former_receipts
+    }
+
+    pub(super) fn steps(&self) -> Vec<String> {
+        let mut steps = Vec::new();
+        if !self.dependencies.is_empty() {
+            steps.push(format!("install {}", self.dependencies.join(", ")));
+        }
+        if let Some(package) = &self.package {
+            steps.push(format!("install twinsite {}", package.version));
+        }
+
+        let (overwritten, copied): (Vec<_>, Vec<_>) =
+            self.files.iter().partition(|change| change.is_overwrite);
+        if !copied.is_empty() {
+            let names: Vec<_> = copied.iter().map(|it| it.file.name.as_str()).collect();
+            steps.push(format!("copy {}", names.join(", ")));
+        }
+        for change in overwritten {
+            steps.push(format!(
+                "overwrite {}, and keep a copy in /var/lib/twinsite-deploy/overwritten",
+                change.file.path()
+            ));
+        }
+
+        if self.loads_firewall {
+            steps.push("load the firewall".to_owned());
+        }
+        if !self.units.is_empty() {
+            steps.push(format!("start {}", self.units.join(", ")));
+        }
+        if self.is_running {
+            steps.extend(self.activation.description().map(str::to_owned));
+        } else if steps.is_empty() {
+            steps.push("start the node again, because it has not joined".to_owned());
+        }
+        steps
+    }
+
+    /// Returns the steps and the notes, one in each line.
+    pub(super) fn describe(&self, name: &NodeName) -> String {
+        let mut text = if self.is_empty() {
+            format!("{name}: up to date")
+        } else {
+            format!("{name}:")
+        };
+        for line in self.steps().iter().chain(&self.notes) {
+            text += &format!("\n  {}", line.replace('\n', "\\n"));
+        }
+        text
+    }
+}
+
+/// Whether the host has a version of a file that neither the folder nor an earlier run had.
+fn is_changed_on_host(file: &WantedFile, survey: &Survey) -> bool {
+    survey.value(&file.key()).is_some_and(|present| {
+        present != file.checksum() && !survey.lists("recorded-files", &file.receipt(present))
+    })
+}

@@ -1,0 +1,176 @@
+//! The files and services that the cluster's folder gives a host.
+
+use crate::bootstrap::{ClusterFolder, REDIS_CONFIG};
+use aws_lc_rs::digest::{SHA256, digest};
+use std::fmt::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::{fs, io};
+use twinsite_model::NodeName;
+use twinsite_node_config::{config, exclusions_file, founding};
+
+/// Maximum size of a file, in bytes.
+const FILE_BYTES_MAX: usize = 16 << 20;
+
+/// The use of a file, which decides how a running host takes up a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FileKind {
+    /// `node.toml`.
+    Settings,
+    /// A copy of the cluster's state. A running node does not need it.
+    Generated,
+    /// The node's certificate and key, and the authority's certificate.
+    Identity,
+    /// systemd passes a secret to a service only at its start.
+    Secret,
+    RedisPassword,
+    RedisConfig,
+    Firewall,
+    /// A certificate for clients. The node notices its change.
+    ServerCertificate,
+    Other,
+}
+
+pub(super) struct WantedFile {
+    /// The path below the host's folder.
+    pub(super) name: String,
+    pub(super) content: Vec<u8>,
+    pub(super) is_executable: bool,
+}
+
+pub(super) struct WantedHost {
+    pub(super) files: Vec<WantedFile>,
+    pub(super) data_directory: String,
+    pub(super) may_found: bool,
+    /// The port of the managed Redis server on this host.
+    pub(super) redis_port: Option<u16>,
+    /// The port of the Redis endpoint on this host.
+    pub(super) endpoint_port: Option<u16>,
+}
+
+impl WantedHost {
+    /// Reads and checks a host's folder.
+    pub(super) fn read(folder: &ClusterFolder, name: &NodeName) -> Result<Self, String> {
+        let home = folder.host(name);
+        if !home.is_dir() {
+            return Err(
+                "the folder has no files for it; run `twinsite init --spec` with the \
+                 folder's cluster.toml"
+                    .to_owned(),
+            );
+        }
+
+        let loaded = config::load_files(&home.join("node.toml"));
+        let loaded = loaded.map_err(|error| folder.with_real_paths(&error.to_string()))?;
+        let mut files = Vec::new();
+        read_files(&home, &home, &mut files).map_err(|error| folder.with_real_paths(&error))?;
+        files.sort_by(|one, other| one.name.cmp(&other.name));
+
+        // A relative data directory lies beside `node.toml`.
+        let data = &loaded.node.data;
+        let data = Path::new("/etc/twinsite").join(data.strip_prefix(&home).unwrap_or(data));
+        let redis = loaded.spec.redis_server(loaded.me.id);
+        Ok(Self {
+            files,
+            data_directory: data.to_string_lossy().into_owned(),
+            may_found: loaded.node.bootstrap,
+            redis_port: redis.map(|server| server.address.port()),
+            endpoint_port: loaded.node.redis.map(|endpoint| endpoint.listen.port()),
+        })
+    }
+}
+
+fn read_files(home: &Path, directory: &Path, files: &mut Vec<WantedFile>) -> Result<(), String> {
+    let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    for entry in entries.map_err(|error| format!("{}: {error}", directory.display()))? {
+        if is_leftover(&entry.file_name().to_string_lossy()) {
+            continue;
+        }
+
+        let path = entry.path();
+        let failed = |error: io::Error| format!("{}: {error}", path.display());
+        let metadata = fs::metadata(&path).map_err(failed)?;
+        if metadata.is_dir() {
+            read_files(home, &path, files)?;
+            continue;
+        }
+
+        let name = path.strip_prefix(home).ok().and_then(Path::to_str);
+        let name = name.ok_or_else(|| format!("{}: give it a name in UTF-8", path.display()))?;
+        files.push(WantedFile {
+            name: name.to_owned(),
+            content: twinsite_diagnostics::read_bytes(&path, FILE_BYTES_MAX).map_err(failed)?,
+            is_executable: metadata.permissions().mode() & 0o100 != 0,
+        });
+    }
+    Ok(())
+}
+
+/// Whether an editor, a command or a node has left this file behind.
+fn is_leftover(name: &str) -> bool {
+    let mut extensions = name.split('.').skip(1);
+    name.starts_with(['.', '#'])
+        || name.ends_with('~')
+        || name == founding::DIRECTORY
+        || name == "client.toml.members"
+        || extensions.any(|extension| extension == "previous")
+}
+
+impl WantedFile {
+    pub(super) fn kind(&self) -> FileKind {
+        match self.name.as_str() {
+            "node.toml" => FileKind::Settings,
+            "cluster.toml" | "client.toml" | exclusions_file::NAME => FileKind::Generated,
+            "credentials/ca.pem" | "credentials/node.pem" | "credentials/node.key" => {
+                FileKind::Identity
+            }
+            "credentials/redis.password" => FileKind::RedisPassword,
+            REDIS_CONFIG => FileKind::RedisConfig,
+            "firewall.nft" => FileKind::Firewall,
+            name if name.starts_with("credentials/") => FileKind::Secret,
+            name if name.starts_with("tls/") => FileKind::ServerCertificate,
+            _ => FileKind::Other,
+        }
+    }
+
+    /// Returns the path on the host.
+    pub(super) fn path(&self) -> String {
+        match self.kind() {
+            FileKind::RedisConfig => format!("/etc/redis/{}", self.name),
+            _ => format!("/etc/twinsite/{}", self.name),
+        }
+    }
+
+    /// Returns the mode and the group on the host.
+    pub(super) fn access(&self) -> (&'static str, &'static str) {
+        match self.kind() {
+            FileKind::Identity | FileKind::Secret | FileKind::RedisPassword => ("600", "root"),
+            FileKind::RedisConfig => ("640", "redis"),
+            _ if self.is_executable => ("750", "twinsite"),
+            _ => ("640", "twinsite"),
+        }
+    }
+
+    /// Returns a word that stands for the file's path in a survey.
+    pub(super) fn key(&self) -> String {
+        checksum(self.name.as_bytes())
+    }
+
+    /// Returns the word with which a host records that a version of this file was deployed.
+    pub(super) fn receipt(&self, checksum: &str) -> String {
+        format!("{}:{checksum}", self.key())
+    }
+
+    pub(super) fn checksum(&self) -> String {
+        checksum(&self.content)
+    }
+}
+
+/// Returns the SHA-256 of some bytes, as `sha256sum` prints it.
+pub(super) fn checksum(content: &[u8]) -> String {
+    let mut text = String::new();
+    for byte in digest(&SHA256, content).as_ref() {
+        let _ = write!(text, "{byte:02x}"); // writing to a string cannot fail
+    }
+    text
+}

@@ -1,0 +1,283 @@
+//! `twinsite deploy` on bare Debian hosts, with systemd and a real SSH server.
+
+use super::field::{DESK, FLOATING, Field};
+use super::{SOON, block, line};
+use crate::founding::tutorial::TUTORIAL_HOSTS;
+use crate::operation::participant::Participant;
+use std::time::{Duration, Instant};
+use twinsite_tests::{retry, time_limit};
+
+const GRA: &str = TUTORIAL_HOSTS[0];
+const SBG: &str = TUTORIAL_HOSTS[1];
+const WITNESS: &str = TUTORIAL_HOSTS[2];
+const TOKEN: &str = "the-webhooks-token";
+/// Deploys through `sudo`, which logs each command line.
+const DEPLOY: &str = "twinsite deploy --user admin --package twinsite_VERSION_amd64.deb";
+
+/// Stands in for `ssh`, and kills its caller after the script that has the line in `last`.
+const INTERRUPTING_SSH: &str = r#"#!/bin/sh
+PATH=${PATH#*:}
+case "$*" in *"sh -s") ;; *) exec ssh "$@" ;; esac
+script=$(cat)
+printf '%s\n' "$script" | ssh "$@" || exit
+printf '%s\n' "$script" | grep -qx "$(cat last)" || exit 0
+kill -9 $PPID
+"#;
+
+fn bare_hosts() -> Option<Field> {
+    let mut field = Field::if_possible()?;
+    for address in TUTORIAL_HOSTS {
+        field.boot_bare(address);
+    }
+    field.type_in(&format!("echo http://{DESK}:9000/{TOKEN} > webhook-url"));
+    Some(field)
+}
+
+/// Describes a web service without HTTPS, whose instances run on the operator's machine.
+fn describe_web_service(field: &mut Field) {
+    for port in ["3001", "3002"] {
+        let options = format!("--listen {DESK}:{port} --name web-{port} --announced-file none");
+        field.start(port, &format!("twinsite meeting-instance {options}"));
+    }
+    field.type_in(&format!(
+        "twinsite init --site gra={GRA} --site sbg={SBG} --witness wit={WITNESS} --service web \
+         --instance gra={DESK}:3001 --instance sbg={DESK}:3002 --floating-ip {FLOATING} \
+         --interface eth0 --managed-redis --webhook-file webhook-url"
+    ));
+}
+
+/// Returns the processes, files and packages of all hosts.
+fn fingerprints(field: &Field) -> [String; 3] {
+    let list = "systemctl show --property=MainPID 'twinsite-*' 'redis-*' | sort
+                find /etc/twinsite /etc/redis /var/lib/twinsite-deploy /var/lib/dpkg/status \
+                  -type f ! -name '*.members' -printf '%p %C@\\n' | sort";
+    TUTORIAL_HOSTS.map(|address| field.host(address).must(list))
+}
+
+#[track_caller]
+fn assert_refused(field: &Field, command: &str, parts: &[&str]) {
+    let before = fingerprints(field);
+    let output = field.try_out(command);
+
+    assert_eq!(
+        (output.code, output.err.lines().count()),
+        (1, 1),
+        "{output:?}"
+    );
+    assert!(
+        parts.iter().all(|part| output.err.contains(part)),
+        "{output:?}"
+    );
+    assert_eq!(fingerprints(field), before);
+}
+
+/// Kills `deploy` after the script that has this line.
+fn interrupt_after(field: &Field, last: &str) {
+    std::fs::write(field.desk.path().join("script"), INTERRUPTING_SSH).unwrap();
+    std::fs::write(field.desk.path().join("last"), last).unwrap();
+    let output = field.try_out(&format!(
+        "install -D script bin/ssh; PATH=$PWD/bin:$PATH {DEPLOY} || echo \"exit $?\""
+    ));
+    assert!(output.out.ends_with("exit 137\n"), "{last}: {output:?}");
+}
+
+#[test]
+fn the_guides_two_commands_lead_to_production() {
+    let Some(field) = bare_hosts() else { return };
+    for (address, name) in [(GRA, "gra-meet-1"), (SBG, "sbg-meet-1")] {
+        // The sample instance is a part of the program, so it starts once that is installed.
+        field.host(address).must(&format!(
+            "systemd-run sh -c 'until twinsite meeting-instance --listen {address}:3443 --name \
+             {name} --announced-file /run/twinsite/announced/{name}; do sleep 1; done'"
+        ));
+    }
+
+    let init = block("--interface eth0 --https").trim();
+    let init = init.replace(",10.1.0.2", "").replace(",10.2.0.2", "");
+    field.type_in(&format!("{init} --acme-directory https://{DESK}:14000/dir"));
+
+    let deploy = line("twinsite deploy --user root");
+    let bare = fingerprints(&field);
+    assert!(
+        field
+            .type_in(&format!("{deploy} --plan"))
+            .contains("install redis-server")
+    );
+    assert_eq!(fingerprints(&field), bare);
+
+    let began = Instant::now();
+    let printed = field.type_in(deploy);
+    println!("{printed}deployed in {:?}", began.elapsed());
+    assert!(printed.contains("trial restore succeeded") && printed.contains("GOOD: "));
+    assert!(began.elapsed() < time_limit(Duration::from_mins(2)));
+
+    field.type_in(&format!(
+        "curl -sSf --noproxy '*' --cacert pebble.pem https://{DESK}:15000/roots/0 > root.pem
+         curl -sSf --noproxy '*' --cacert root.pem --resolve meet.example.org:443:{FLOATING} \
+           https://meet.example.org/
+         twinsite notify test --all"
+    ));
+    assert!(field.messages.lock().len() >= 3);
+    assert_eq!(field.host(GRA).must("redis-cli set key value"), "OK");
+    assert_eq!(field.host(SBG).must("redis-cli get key"), "value");
+    for port in [6_380, 7_100] {
+        let connect = format!("curl --noproxy '*' --connect-timeout 1 {GRA}:{port}");
+        assert_eq!(field.try_out(&connect).code, 28, "port {port} is open");
+    }
+    field.type_in("! grep -r ^bootstrap meet/hosts");
+    field
+        .host(GRA)
+        .must("! grep ^bootstrap /etc/twinsite/node.toml");
+    assert_ne!(field.host(GRA).must("ls /etc/twinsite/joined"), "");
+
+    let deployed = fingerprints(&field);
+    assert_eq!(field.type_in(deploy).matches("up to date").count(), 3);
+    assert_eq!(fingerprints(&field), deployed);
+}
+
+#[test]
+fn interrupted_runs_found_and_upgrade_without_closing_a_websocket() {
+    let Some(mut field) = bare_hosts() else {
+        return;
+    };
+    describe_web_service(&mut field);
+    for last in [
+        "prevent_default_redis",
+        "install_dependencies .*",
+        "install_package .*",
+        "put_file .*",
+        "load_firewall .*",
+        "enable_unit .*",
+    ] {
+        interrupt_after(&field, last);
+    }
+    field.type_in(DEPLOY);
+
+    let participant = Participant::join(&field.switch, FLOATING);
+    field.type_in(
+        "dpkg-deb --raw-extract twinsite_VERSION_amd64.deb new && rm twinsite_VERSION_amd64.deb
+         sed -i '/^Version/ s/$/+1/' new/DEBIAN/control
+         dpkg-deb -Znone --build new twinsite_VERSION_amd64.deb",
+    );
+    interrupt_after(&field, "install_package .*");
+    interrupt_after(&field, "control 'reload' .*");
+    field.type_in(DEPLOY);
+
+    participant.assert_connected();
+    let program = "readlink /proc/$(systemctl show --value --property=MainPID twinsite-node)/exe";
+    let password = field.type_in("cat meet/hosts/gra-1/credentials/redis.password");
+    for host in TUTORIAL_HOSTS.map(|address| field.host(address)) {
+        assert!(host.must("dpkg-query --show twinsite").ends_with("+1"));
+        assert_eq!(host.must(program), "/usr/bin/twinsite");
+
+        let log = host.must("journalctl --no-pager");
+        assert!(log.contains("COMMAND="), "sudo does not log");
+        assert!(!log.contains(password.trim()) && !log.contains(TOKEN));
+    }
+}
+
+#[test]
+fn each_obstacle_gets_one_message_and_changes_no_host() {
+    let Some(mut field) = bare_hosts() else {
+        return;
+    };
+    describe_web_service(&mut field);
+
+    let witness = field.host(WITNESS);
+    for (cause, repair, message) in [
+        (
+            "systemctl stop ssh",
+            "systemctl start ssh",
+            "Connection refused",
+        ),
+        (
+            "mv /etc/sudoers.d/admin /",
+            "mv /admin /etc/sudoers.d",
+            "NOPASSWD",
+        ),
+        (
+            "mkdir -p /var/lib/twinsite/log",
+            "rm -r /var/lib/twinsite",
+            "another cluster",
+        ),
+    ] {
+        witness.must(cause);
+        assert_refused(&field, DEPLOY, &["wit-1", message]);
+        witness.must(repair);
+    }
+    field.type_in(&format!("sed -i.all '/^{WITNESS} /d' known_hosts"));
+    assert_refused(&field, DEPLOY, &["wit-1", "Host key verification failed"]);
+    field.type_in("mv known_hosts.all known_hosts");
+
+    // Only SSH leads to the hosts, as behind a jump host.
+    let odd_name = r#""-it's a \"\$(file)\"""#;
+    field.type_in(&format!(
+        "nft 'add table inet only_ssh
+              add chain inet only_ssh out {{ type filter hook output priority 0; }}
+              add rule inet only_ssh out ip daddr 10.0.0.0/8 tcp dport 7101 drop'
+         echo first > meet/hosts/wit-1/{odd_name}
+         mv -- meet {odd_name}
+         {DEPLOY} --folder={odd_name}
+         mv -- {odd_name} meet
+         nft delete table inet only_ssh"
+    ));
+    assert_eq!(
+        witness.must(&format!("cat /etc/twinsite/{odd_name}")),
+        "first"
+    );
+
+    witness.must(&format!("echo renewed > /etc/twinsite/{odd_name}"));
+    field.type_in(&format!("echo second > meet/hosts/wit-1/{odd_name}"));
+    assert_refused(&field, DEPLOY, &["wit-1", "--overwrite"]);
+    field.type_in(&format!("echo first > meet/hosts/wit-1/{odd_name}"));
+
+    let other = field.try_out(&format!(
+        "twinsite init --cluster other --site a={GRA} --site b={SBG} --witness c={WITNESS}
+         {DEPLOY} --folder other"
+    ));
+    let refusals = other.err.matches("belongs to another cluster").count();
+    assert_eq!((other.code, refusals), (1, 3), "{other:?}");
+
+    field.lose(SBG);
+    field.boot_bare(SBG);
+    assert_refused(&field, DEPLOY, &["members replace sbg-1"]);
+    retry("the replacement", SOON, || {
+        let output = field.try_out("twinsite members replace sbg-1");
+        (output.code == 0).then_some(()).ok_or(output.err)
+    });
+    field.type_in(DEPLOY);
+    let kept = field
+        .host(WITNESS)
+        .must(&format!("cat /etc/twinsite/{odd_name}"));
+    assert_eq!(kept, "renewed");
+}
+
+#[test]
+fn a_new_secret_arrives_and_a_bad_setting_stops_at_one_host() {
+    let Some(mut field) = bare_hosts() else {
+        return;
+    };
+    describe_web_service(&mut field);
+    field.type_in("sed -i s/:9000/:9001/ meet/hosts/*/credentials/webhook");
+    field.type_in(DEPLOY);
+
+    field.type_in(line("--spec meet/cluster.toml --webhook-file"));
+    field.type_in(&format!("{DEPLOY} && twinsite notify test --all"));
+
+    // The node cannot listen at the port of SSH, and the firewall must not close that port.
+    let [gra, _, witness] = fingerprints(&field);
+    let output = field.try_out(&format!(
+        "sed -i s/:7102/:22/ meet/hosts/*/node.toml; {DEPLOY}"
+    ));
+    assert!(
+        output.err.contains("sbg-1") && output.code == 1,
+        "{output:?}"
+    );
+    let after = fingerprints(&field);
+    assert_eq!([&after[0], &after[2]], [&gra, &witness]);
+    field.host(SBG).must("grep :7102 /etc/twinsite/node.toml");
+
+    field.type_in(&format!(
+        "sed -i s/:22/:7102/ meet/hosts/*/node.toml; {DEPLOY}"
+    ));
+}
