@@ -19,7 +19,9 @@ const PAGES: &str = concat!(
     include_str!("../../../docs/guides/access.md"),
 );
 
-const EDIT: &str = r"printf '\n[policy]\nfailovers_max = 7\n' >> meet/cluster.toml";
+/// Changes one key of the folder's specification.
+const EDIT: &str = r"sed -i '/^.policy.$/d; /^failovers_max/d' meet/cluster.toml
+    printf '\n[policy]\nfailovers_max = 7\n' >> meet/cluster.toml";
 
 /// The exit code of curl for a failed connection.
 const CANNOT_CONNECT: i32 = 7;

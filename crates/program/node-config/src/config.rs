@@ -460,7 +460,8 @@ fn own_entry(
 
     if node.redis.is_some() && EndpointSettings::of(spec).is_none() {
         let problem = format!(
-            "{} names no Redis; write `url`, [redis.sentinel] or [[redis.server]] there",
+            "{} names no Redis; write `url`, [redis.sentinel] or [[redis.server]] into the \
+             specification, or remove [redis] from this file",
             cluster_path.display()
         );
         return Err(contradiction("redis", problem));

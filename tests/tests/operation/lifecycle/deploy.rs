@@ -33,16 +33,19 @@ fn bare_hosts() -> Option<Field> {
     Some(field)
 }
 
+fn start_instance(field: &mut Field, port: &str) {
+    let options = format!("--listen {DESK}:{port} --name web-{port} --announced-file none");
+    field.start(port, &format!("twinsite meeting-instance {options}"));
+}
+
 /// Describes a web service without HTTPS, whose instances run on the operator's machine.
-fn describe_web_service(field: &mut Field) {
-    for port in ["3001", "3002"] {
-        let options = format!("--listen {DESK}:{port} --name web-{port} --announced-file none");
-        field.start(port, &format!("twinsite meeting-instance {options}"));
-    }
+fn describe_web_service(field: &mut Field, options: &str) {
+    start_instance(field, "3001");
+    start_instance(field, "3002");
     field.type_in(&format!(
         "twinsite init --site gra={GRA} --site sbg={SBG} --witness wit={WITNESS} --service web \
          --instance gra={DESK}:3001 --instance sbg={DESK}:3002 --floating-ip {FLOATING} \
-         --interface eth0 --managed-redis --webhook-file webhook-url"
+         --interface eth0 --webhook-file webhook-url {options}"
     ));
 }
 
@@ -140,7 +143,7 @@ fn interrupted_runs_found_and_upgrade_without_closing_a_websocket() {
     let Some(mut field) = bare_hosts() else {
         return;
     };
-    describe_web_service(&mut field);
+    describe_web_service(&mut field, "--managed-redis");
     for last in [
         "prevent_default_redis",
         "install_dependencies .*",
@@ -160,7 +163,7 @@ fn interrupted_runs_found_and_upgrade_without_closing_a_websocket() {
          dpkg-deb -Znone --build new twinsite_VERSION_amd64.deb",
     );
     interrupt_after(&field, "install_package .*");
-    interrupt_after(&field, "control 'reload' .*");
+    interrupt_after(&field, "control 'reload-or-restart' .*");
     field.type_in(DEPLOY);
 
     participant.assert_connected();
@@ -181,7 +184,7 @@ fn each_obstacle_gets_one_message_and_changes_no_host() {
     let Some(mut field) = bare_hosts() else {
         return;
     };
-    describe_web_service(&mut field);
+    describe_web_service(&mut field, "--managed-redis");
 
     let witness = field.host(WITNESS);
     for (cause, repair, message) in [
@@ -250,19 +253,41 @@ fn each_obstacle_gets_one_message_and_changes_no_host() {
         .host(WITNESS)
         .must(&format!("cat /etc/twinsite/{odd_name}"));
     assert_eq!(kept, "renewed");
+
+    field.type_in(&format!("{DEPLOY} --overwrite"));
+    let versions =
+        format!("cat /etc/twinsite/{odd_name} /var/lib/twinsite-deploy/overwritten/*/*/*");
+    assert_eq!(field.host(WITNESS).must(&versions), "first\nrenewed");
 }
 
 #[test]
-fn a_new_secret_arrives_and_a_bad_setting_stops_at_one_host() {
+fn secrets_and_redis_arrive_and_a_bad_change_stops_early() {
     let Some(mut field) = bare_hosts() else {
         return;
     };
-    describe_web_service(&mut field);
+    describe_web_service(&mut field, "");
     field.type_in("sed -i s/:9000/:9001/ meet/hosts/*/credentials/webhook");
     field.type_in(DEPLOY);
 
     field.type_in(line("--spec meet/cluster.toml --webhook-file"));
-    field.type_in(&format!("{DEPLOY} && twinsite notify test --all"));
+    let add_redis = block("--spec meet/cluster.toml --managed-redis");
+    field.type_in(&add_redis.replace("--trial 1m", "--trial 20s"));
+    field.type_in("twinsite notify test --all");
+    assert_eq!(field.host(SBG).must("redis-cli set key value"), "OK");
+
+    // A standby without an instance refuses the switchover, so the owner must keep running.
+    field.stop("3002");
+    field
+        .host(GRA)
+        .wait("twinsite upstream list | grep unhealthy");
+    let process = "systemctl show --property=MainPID twinsite-node";
+    let before = field.host(GRA).must(process);
+    let secret = "meet/hosts/gra-1/credentials/another";
+    let output = field.try_out(&format!("echo text > {secret}; {DEPLOY}"));
+    assert!(output.err.contains("would interrupt"), "{output:?}");
+    start_instance(&mut field, "3002");
+    field.type_in(&format!("rm {secret}; {DEPLOY}"));
+    assert_eq!(field.host(GRA).must(process), before);
 
     // The node cannot listen at the port of SSH, and the firewall must not close that port.
     let [gra, _, witness] = fingerprints(&field);

@@ -12,10 +12,12 @@
 //! | `admission` | the hosts that must stay untouched |
 //! | `plan` | the difference, as steps |
 //! | `cluster` | the running cluster, through its API |
-//! | `rollout` | carries out the plans in a safe order |
+//! | `host` | carries out one plan |
+//! | `rollout` | takes the hosts in a safe order |
 
 mod admission;
 mod cluster;
+mod host;
 mod package;
 mod plan;
 mod rollout;
@@ -28,20 +30,22 @@ mod wanted;
 
 use super::administer::backup::back_up;
 use super::administer::bootstrap::read_folder_spec;
+use super::connect::stored_spec;
 use crate::bootstrap::ClusterFolder;
 use crate::error::{CliError, Exit};
 use crate::output;
 use admission::Membership;
 use clap::Args;
 use cluster::Cluster;
+use host::Host;
 use package::Package;
 use plan::{HostPlan, PlanOptions};
-use rollout::Host;
 use ssh::Connection;
 use std::path::PathBuf;
 use survey::Survey;
 use twinsite_diagnostics::shell_path;
 use twinsite_model::ClusterSpec;
+use twinsite_node_config::redis_settings::EndpointSettings;
 use wanted::WantedHost;
 
 /// `deploy`.
@@ -135,8 +139,11 @@ impl<'a> Deployment<'a> {
     /// Updates the folder, and compares every host with it. Changes no host.
     fn compare(&self) -> Result<Vec<Host<'a>>, CliError> {
         let state = self.cluster.update_folder()?;
+        let mut lacks_redis = false;
         if let Some(state) = &state {
-            cluster::require_members(state, self.spec, self.folder)?;
+            let agreed = stored_spec(&state.spec_json)?;
+            cluster::require_members(&agreed, self.spec, self.folder)?;
+            lacks_redis = EndpointSettings::of(&agreed).is_none();
         }
         self.folder.update_hosts()?;
 
@@ -153,6 +160,7 @@ impl<'a> Deployment<'a> {
             packages: self.packages,
             overwrites: self.arguments.overwrite,
             has_firewall: !self.arguments.no_firewall,
+            lacks_redis,
         };
 
         let hosts = surveys.into_iter().map(|(connection, wanted, survey)| {

@@ -293,6 +293,13 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
         )?;
     }
     print_next_steps(&folder, &spec, &founded)?;
+    if folder.has_run() {
+        output::line(&format!(
+            "\nThis cluster is already founded. After `twinsite deploy`, a changed specification \
+             needs `twinsite apply {}`.",
+            shell_path(&folder.spec_file())
+        ))?;
+    }
     Ok(Exit::Done)
 }
 

@@ -91,6 +91,11 @@ pub(super) fn check(
 
     match membership {
         Membership::New => Ok(()),
+        // The node has started with the empty directory, which now belongs to its former id.
+        Membership::Established if survey.lists("has", "data") => Err(format!(
+            "the host has lost its data; stop its twinsite services, move /var/lib/twinsite away, \
+             run `twinsite members replace {name}`, and then this command again"
+        )),
         Membership::Established => Err(format!(
             "the host has lost its data; run `twinsite members replace {name}`, and then this \
              command again"

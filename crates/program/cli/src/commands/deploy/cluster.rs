@@ -76,7 +76,7 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    fn snapshot(&self) -> Result<Snapshot, CliError> {
+    pub(super) fn snapshot(&self) -> Result<Snapshot, CliError> {
         let client = self.client()?;
         let response = self.block_on(client.state());
         self.client.replace(response.is_ok().then_some(client));
@@ -170,7 +170,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Switches an address over to a node, or with `None` to the best standby. Waits for the end.
-    pub(super) fn switch_over(&self, ip: &str, to: Option<&NodeSpec>) -> Result<(), String> {
+    pub(super) fn switch_over(&self, ip: &str, to: Option<&NodeSpec>) -> Result<Snapshot, String> {
         let wanted = v1::Move {
             floating_ip: ip.to_owned(),
             to: to.map(|node| v1::r#move::To::Node(node.name.to_string())),
@@ -181,7 +181,6 @@ impl<'a> Cluster<'a> {
         started.map_err(|error| format!("cannot move {ip}: {error}"))?;
 
         self.wait_for(MOVE_TIMEOUT, Snapshot::running_move)
-            .map(drop)
     }
 }
 
@@ -298,15 +297,14 @@ pub(super) fn has_started(state: &v1::State, node: &NodeSpec) -> bool {
 
 /// Refuses a specification whose nodes are not the cluster's members.
 pub(super) fn require_members(
-    state: &v1::State,
+    agreed: &ClusterSpec,
     spec: &ClusterSpec,
     folder: &ClusterFolder,
 ) -> Result<(), CliError> {
-    let agreed = stored_spec(&state.spec_json)?;
     let members = |spec: &ClusterSpec| -> BTreeSet<_> {
         spec.nodes.iter().map(|node| (node.id, node.peer)).collect()
     };
-    if members(&agreed) == members(spec) {
+    if members(agreed) == members(spec) {
         return Ok(());
     }
 

@@ -1,6 +1,7 @@
 # The steps of `twinsite deploy` on a host. They run as root, and each step is safe to repeat.
 set -eu
 umask 022
+cd /
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C DEBIAN_FRONTEND=noninteractive
 # Installing a package must not restart other services.
 export NEEDRESTART_SUSPEND=1
@@ -99,9 +100,19 @@ survey_file() {
 	[ ! -e "$2" ] || echo "$1 $(checksum <"$2")"
 }
 
+# Prints the version that has used the data. After a failed upgrade, that is not the installed version.
+version_in_use() {
+	process=$(systemctl show --value --property=MainPID twinsite-node)
+	if running=$("/proc/$process/exe" --version 2>/dev/null); then
+		echo "$running" | cut -d ' ' -f 2
+	else
+		version_of twinsite
+	fi
+}
+
 # survey_version VERSION
 survey_version() {
-	! dpkg --compare-versions "$(version_of twinsite)" gt "$1" || printf 'newer-than %s\n' "$1"
+	! dpkg --compare-versions "$(version_in_use)" gt "$1" || printf 'newer-than %s\n' "$1"
 }
 
 apt_install() {
@@ -126,7 +137,7 @@ install_dependencies() {
 # install_package CHECKSUM
 install_package() {
 	[ "$(checksum <"$state/package.deb")" = "$1" ] || fail "the package arrived damaged"
-	apt_install --reinstall "$state/package.deb"
+	apt_install --reinstall --allow-downgrades "$state/package.deb"
 	record package "$1"
 	rm "$state/package.deb"
 }

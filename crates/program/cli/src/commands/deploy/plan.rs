@@ -11,6 +11,8 @@ pub(super) struct PlanOptions<'a> {
     /// Whether files that were changed on the host are replaced.
     pub(super) overwrites: bool,
     pub(super) has_firewall: bool,
+    /// Whether the cluster runs, and its specification has no Redis.
+    pub(super) lacks_redis: bool,
 }
 
 /// The way in which a running node takes up its changes. The ways are ordered by their cost.
@@ -62,12 +64,11 @@ pub(super) struct FileChange {
 }
 
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct HostPlan {
     /// Whether the host's node runs as a member of the cluster.
     pub(super) is_running: bool,
-    /// Whether an earlier run has left this host unfinished.
-    pub(super) is_unfinished: bool,
+    /// The activation that an earlier run has left undone.
+    pub(super) overdue: Option<Activation>,
     /// Debian's packages that the host lacks.
     pub(super) dependencies: Vec<&'static str>,
     pub(super) package: Option<Package>,
@@ -96,7 +97,7 @@ impl HostPlan {
         let recorded = survey.values("recorded-files");
         let mut plan = Self {
             is_running: survey.is_active(NODE) && survey.has_joined(),
-            is_unfinished: due.is_some(),
+            overdue: due,
             activation: due.unwrap_or_default(),
             former_receipts: recorded.into_iter().map(str::to_owned).collect(),
             ..Self::default()
@@ -106,7 +107,7 @@ impl HostPlan {
         plan.add_redis(&mut wanted, survey);
         plan.add_unit(survey, GUARDIAN);
         plan.add_unit(survey, NODE);
-        plan.add_endpoint(&wanted, survey)?;
+        plan.add_endpoint(&wanted, survey, options.lacks_redis)?;
         plan.add_files(wanted.files, survey, options.overwrites)?;
         if options.has_firewall {
             plan.add_firewall(survey);
@@ -187,7 +188,12 @@ impl HostPlan {
         }
     }
 
-    fn add_endpoint(&mut self, wanted: &WantedHost, survey: &Survey) -> Result<(), String> {
+    fn add_endpoint(
+        &mut self,
+        wanted: &WantedHost,
+        survey: &Survey,
+        lacks_redis: bool,
+    ) -> Result<(), String> {
         let Some(port) = wanted.endpoint_port else {
             return Ok(());
         };
@@ -198,7 +204,12 @@ impl HostPlan {
             ));
         }
 
-        self.add_unit(survey, ENDPOINT);
+        if lacks_redis {
+            let note = "the Redis endpoint needs `twinsite apply`, and then this command again";
+            self.notes.push(note.to_owned());
+        } else {
+            self.add_unit(survey, ENDPOINT);
+        }
         Ok(())
     }
 
@@ -248,7 +259,8 @@ impl HostPlan {
         let only_ends_founding = kind == FileKind::Settings && survey.lists("settings", &checksum);
         let is_overwrite = is_changed_on_host(&file, survey) && !only_ends_founding;
         let is_outdated_copy = kind == FileKind::Generated && !survey.was_deployed();
-        if is_overwrite && !overwrites && !is_outdated_copy {
+        let is_unused_identity = kind == FileKind::Identity && !survey.has_joined();
+        if is_overwrite && !overwrites && !is_outdated_copy && !is_unused_identity {
             if !is_folder_unchanged {
                 return Err(format!(
                     "{path} was changed on the host; merge that change into the folder, and add \
@@ -296,6 +308,12 @@ impl HostPlan {
 
     pub(super) fn is_empty(&self) -> bool {
         self.steps().is_empty()
+    }
+
+    /// Returns the activation that is still due after the files of this plan were put back.
+    pub(super) fn activation_after_undo(&self) -> Activation {
+        let for_package = self.package.as_ref().map(|_| Activation::Reload);
+        self.overdue.max(for_package).unwrap_or_default()
     }
 
     /// Whether the running services must be given the certificate files. A reload does not read

@@ -16,6 +16,7 @@ const OPTIONS: PlanOptions<'_> = PlanOptions {
     packages: &[],
     overwrites: false,
     has_firewall: true,
+    lacks_redis: false,
 };
 
 /// Plans for one file. `versions` has its text at the last deployment, on the host, and in the
@@ -110,6 +111,14 @@ fn an_interrupted_reload_is_still_due() {
     let plan = plan("node.toml", ["new"; 3], "recorded-due reload");
 
     assert_eq!(plan.steps(), ["reload the node"]);
+}
+
+#[test]
+fn an_undone_change_leaves_only_earlier_work_due() {
+    let due = |facts| plan("credentials/key", ["old", "old", "new"], facts).activation_after_undo();
+
+    assert_eq!(due(""), Activation::None);
+    assert_eq!(due("recorded-due reload"), Activation::Reload);
 }
 
 #[test]
