@@ -157,6 +157,7 @@ fn a_node_with_an_older_format_is_explained_as_unfit() {
     let incarnation = cluster.core.state.nodes[&GRA_2].incarnation;
     let report = NodeReport {
         format_max: Format(1),
+        peers_heard: cluster.report(GRA_2).peers_heard,
         ..NodeReport::empty(GRA_2, incarnation, 1_000_000)
     };
     cluster.send(twinsite_controller::Input::Report(Box::new(report)));
