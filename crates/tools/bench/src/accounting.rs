@@ -1,5 +1,7 @@
 //! CPU time and memory of processes, read from `/proc`.
 
+pub(crate) mod threads;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 use std::{fs, io};

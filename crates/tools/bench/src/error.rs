@@ -23,14 +23,6 @@ pub(crate) enum BenchError {
     /// An I/O error on a file or socket.
     #[error("{what}: {source}")]
     Io { what: String, source: io::Error },
-    /// Some requests failed, so the measurement is invalid.
-    #[error("{proxy}, {case}: {failed} of {of} requests failed")]
-    Failures {
-        proxy: String,
-        case: String,
-        failed: u64,
-        of: u64,
-    },
     /// The report is incomplete.
     #[error("{0} of the measurements failed; see the lines above")]
     NotAll(u32),

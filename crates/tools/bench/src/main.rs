@@ -2,11 +2,13 @@
 
 mod accounting;
 mod cases;
+mod clients;
 mod deadline;
 mod error;
 mod floor;
-mod load;
+mod frames;
 mod loss;
+mod paired;
 mod plot;
 mod programs;
 mod proxies;
@@ -22,16 +24,17 @@ mod upstream;
 mod usage;
 mod year;
 
-use cases::{CASES, Case, Generator, measure};
+use cases::{CASES, Case, Workload};
 use clap::{Parser, Subcommand};
 use error::BenchError;
+use paired::Testbed;
 use programs::{Programs, version};
-use proxies::{ListenAddresses, ProxyKind, ProxyProcess};
+use proxies::ProxyKind;
 use report::Report;
 use results::ResultFolder;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -48,7 +51,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Compare proxies: each alone on processor 0, upstreams and clients on processor 1
+    /// Compare proxies: in turns on processor 0, with upstreams and clients on processor 1
     Proxy(Comparison),
     /// Compare Redis access paths: direct, through HAProxy, and through the endpoint
     Redis(redis::Comparison),
@@ -69,42 +72,16 @@ enum Command {
     /// Run the upstreams
     #[command(hide = true)]
     Upstream { addresses: Vec<SocketAddr> },
-    /// Run WebSocket clients that wait for echoes
-    #[command(hide = true)]
-    Echo {
-        at: SocketAddr,
-        connections: usize,
-        bytes: usize,
-        seconds: u64,
-        #[arg(long)]
-        tls: bool,
-    },
-    /// Run clients that perform a TLS handshake and disconnect
-    #[command(hide = true)]
-    Handshakes {
-        at: SocketAddr,
-        seconds: u64,
-        #[arg(long)]
-        x25519: bool,
-    },
-    /// Run idle WebSocket clients
-    #[command(hide = true)]
-    Idle {
-        at: SocketAddr,
-        connections: usize,
-        #[arg(long)]
-        tls: bool,
-    },
 }
 
 #[derive(clap::Args)]
 struct Comparison {
     #[command(flatten)]
     programs: Programs,
-    /// Number of runs of each case with each proxy
+    /// Number of runs of each case, each with new processes
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Duration of each measurement, in seconds
+    /// Duration of the load on each proxy in a round, in seconds
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     /// Only this proxy; may be given several times
@@ -128,37 +105,48 @@ impl Command {
     /// Returns the duration of a benchmark on two cores; `None` for one of its child processes.
     fn expected_duration(&self) -> Option<Duration> {
         match self {
-            Self::Proxy(comparison) => {
-                // Starting and stopping a proxy adds a second.
-                let each = Duration::from_secs(comparison.seconds + 1);
-                Some(each * comparison.rounds * comparison.selection(0).count() as u32)
-            }
+            Self::Proxy(comparison) => Some(comparison.expected_duration()),
             Self::Redis(comparison) => Some(comparison.expected_duration()),
             Self::Rush(options) => Some(options.expected_duration()),
             Self::Scale(options) => Some(options.expected_duration()),
             Self::Soak(options) => Some(options.expected_duration()),
             Self::Year(_) => Some(year::EXPECTED_DURATION),
             Self::Loss(options) => Some(options.expected_duration()),
-            Self::Floor(_)
-            | Self::Upstream { .. }
-            | Self::Echo { .. }
-            | Self::Handshakes { .. }
-            | Self::Idle { .. } => None,
+            Self::Floor(_) | Self::Upstream { .. } => None,
         }
     }
 }
 
 impl Comparison {
-    /// Returns the measurements of one round. Each round begins with another proxy.
-    fn selection(&self, round: u32) -> impl Iterator<Item = (Case, ProxyKind)> {
-        let mut proxies = ProxyKind::ALL;
-        proxies.rotate_left(round as usize % ProxyKind::ALL.len());
+    fn cases(&self) -> impl Iterator<Item = Case> {
         CASES
             .into_iter()
             .filter(|case| self.case.is_empty() || self.case.iter().any(|name| name == case.name))
-            .flat_map(move |case| proxies.map(|peer| (case, peer)))
-            .filter(|(case, peer)| case.runs_with(*peer))
-            .filter(|(_, peer)| self.proxy.is_empty() || self.proxy.contains(peer))
+    }
+
+    fn proxies(&self, case: Case) -> Vec<ProxyKind> {
+        let is_selected = |proxy: &ProxyKind| match proxy {
+            ProxyKind::Baseline => self.programs.baseline.is_some(),
+            _ => self.proxy.is_empty() || self.proxy.contains(proxy),
+        };
+        ProxyKind::ALL
+            .into_iter()
+            .filter(is_selected)
+            .filter(|proxy| case.runs_with(*proxy))
+            .collect()
+    }
+
+    fn expected_duration(&self) -> Duration {
+        let of_case = |case: Case| {
+            let seconds = match case.what {
+                Workload::Half(_) | Workload::Open { .. } => 2 * self.seconds,
+                Workload::Idle { .. } => 4,
+                _ => self.seconds,
+            };
+            // Starting and stopping a proxy adds a second.
+            (seconds + 1) * self.proxies(case).len() as u64
+        };
+        Duration::from_secs(self.cases().map(of_case).sum()) * self.rounds
     }
 
     /// Writes the results so far, if a folder is given. Returns them as JSON.
@@ -213,32 +201,6 @@ fn main() -> ExitCode {
         Command::Upstream { addresses } => {
             upstream::serve(&addresses).map_err(BenchError::io("upstream"))
         }
-        Command::Echo {
-            at,
-            connections,
-            bytes,
-            seconds,
-            tls,
-        } => sockets::echo(at, tls, connections, bytes, Duration::from_secs(seconds))
-            .map_err(BenchError::io("echo")),
-        Command::Handshakes {
-            at,
-            seconds,
-            x25519,
-        } => {
-            let key_exchange = if x25519 {
-                sockets::KeyExchange::X25519
-            } else {
-                sockets::KeyExchange::Browser
-            };
-            sockets::handshakes(at, key_exchange, Duration::from_secs(seconds))
-                .map_err(BenchError::io("handshakes"))
-        }
-        Command::Idle {
-            at,
-            connections,
-            tls,
-        } => sockets::idle(at, tls, connections).map_err(BenchError::io("idle")),
     };
 
     match ended {
@@ -251,56 +213,38 @@ fn main() -> ExitCode {
 }
 
 fn compare(comparison: &Comparison) -> Result<(), BenchError> {
-    let folder = tempfile::tempdir().map_err(BenchError::io("a folder for the configurations"))?;
-    let places = free_addresses()?;
     let programs = &comparison.programs;
-    let folder = folder.path();
     version("taskset", "taskset", "--version")?;
-
-    let generator = version("h2load", "h2load", "--version")?;
-    let _upstreams = Generator::start("upstream", &places, &[])?;
+    let testbed = Testbed::new(programs)?;
     let mut report = Report::default();
-    let mut failed = 0;
 
     // A proxy that cannot run stops the benchmark before its first measurement.
-    for proxy in comparison
-        .selection(0)
-        .map(|(_, proxy)| proxy)
-        .collect::<BTreeSet<_>>()
-    {
+    let proxies = comparison.cases().flat_map(|case| comparison.proxies(case));
+    for proxy in proxies.collect::<BTreeSet<_>>() {
         report.versions.extend(programs.version(proxy).transpose()?);
-        ProxyProcess::start(proxy, programs, &places, folder)?;
+        testbed.check(proxy)?;
     }
-
-    report.versions.push(generator);
     anstream::eprintln!("{}", report.versions.join(", "));
 
-    for round in 1..=comparison.rounds {
-        for (case, peer) in comparison.selection(round) {
-            anstream::eprint!(
-                "round {round}/{}: {} {peer}: ",
-                comparison.rounds,
-                case.name
-            );
-
-            match measure(
-                case,
-                peer,
-                programs,
-                folder,
-                &places,
-                Duration::from_secs(comparison.seconds),
-            ) {
-                Ok(measured) => {
-                    anstream::eprintln!("{measured}");
-                    report.note(case.name, peer, measured);
-                    comparison.save(&report)?;
-                }
-                Err(error) => {
-                    anstream::eprintln!("{error}");
-                    failed += 1;
+    let lasts = Duration::from_secs(comparison.seconds);
+    let rounds = comparison.rounds;
+    let mut failed = 0;
+    for round in 1..=rounds {
+        for case in comparison.cases() {
+            for (proxy, result) in testbed.round(case, &comparison.proxies(case), lasts) {
+                anstream::eprint!("round {round}/{rounds}: {} {proxy}: ", case.name);
+                match result {
+                    Ok(measured) => {
+                        anstream::eprintln!("{measured}");
+                        report.note(case.name, proxy, round, measured);
+                    }
+                    Err(error) => {
+                        anstream::eprintln!("{error}");
+                        failed += 1;
+                    }
                 }
             }
+            comparison.save(&report)?;
         }
     }
 
@@ -308,7 +252,7 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     if comparison.json {
         anstream::println!("{json}");
     } else {
-        anstream::print!("{}", report.table());
+        anstream::print!("{}", report.tables());
     }
 
     if failed > 0 {
@@ -316,28 +260,4 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     } else {
         Ok(())
     }
-}
-
-/// Finds free ports: two for the proxy, three for the upstreams, and three for twinsite's other
-/// listeners.
-fn free_addresses() -> Result<ListenAddresses, BenchError> {
-    let public = Ipv4Addr::new(127, 0, 0, 10);
-    let free = |port| {
-        [Ipv4Addr::LOCALHOST, public]
-            .iter()
-            .all(|ip| TcpListener::bind((*ip, port)).is_ok())
-    };
-
-    let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut blocks = (0..100)
-        .map(|block| 21_000 + 10 * block)
-        .filter(|first| (*first..*first + 8).all(free));
-    let first: u16 = blocks
-        .next()
-        .ok_or_else(|| BenchError::io("ports")(std::io::ErrorKind::AddrInUse.into()))?;
-    Ok(ListenAddresses {
-        is_tcp: false,
-        proxy: (public, first).into(),
-        upstreams: [at(first + 3), at(first + 4), at(first + 5)],
-    })
 }

@@ -10,6 +10,9 @@ pub(crate) struct Programs {
     /// The twinsite binary to measure
     #[arg(long, default_value = "target/release/twinsite")]
     pub(crate) twinsite: PathBuf,
+    /// Another build of twinsite to compare with
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) baseline: Option<PathBuf>,
     /// The nginx to compare with
     #[arg(long, default_value = "nginx", value_name = "PROGRAM")]
     pub(crate) nginx: PathBuf,
@@ -22,10 +25,18 @@ pub(crate) struct Programs {
 }
 
 impl Programs {
+    /// Returns the build of twinsite that runs as this proxy.
+    pub(crate) fn node(&self, proxy: ProxyKind) -> &PathBuf {
+        match &self.baseline {
+            Some(baseline) if proxy == ProxyKind::Baseline => baseline,
+            _ => &self.twinsite,
+        }
+    }
+
     /// Returns `None` for the floor, which is part of this program.
     pub(crate) fn version(&self, proxy: ProxyKind) -> Option<Result<String, BenchError>> {
         let (program, option) = match proxy {
-            ProxyKind::Twinsite => (&self.twinsite, "--version"),
+            ProxyKind::Twinsite | ProxyKind::Baseline => (self.node(proxy), "--version"),
             ProxyKind::Nginx => (&self.nginx, "-V"),
             ProxyKind::Haproxy => (&self.haproxy, "-vv"),
             ProxyKind::Caddy => (&self.caddy, "version"),

@@ -4,11 +4,11 @@ use crate::accounting;
 use crate::error::BenchError;
 use crate::programs::Programs;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
@@ -20,10 +20,12 @@ use twinsite_pki::CertificateAuthority;
 /// its counts only at its exit.
 const END_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The processor of the measured proxy. All other processes use the other one.
-pub(crate) const PROXY_PROCESSOR: &str = "0";
+/// The processor of the measured proxies. All other processes use the other one.
+pub(crate) const PROXY_PROCESSOR: usize = 0;
 /// The processor of upstreams and generators.
-pub(crate) const OTHER_PROCESSOR: &str = "1";
+pub(crate) const OTHER_PROCESSOR: usize = 1;
+/// Number of consecutive ports that a proxy may use.
+const BLOCK_PORTS: u16 = 10;
 /// Timeout for a proxy to become ready.
 const READY_SECONDS: u64 = 20;
 
@@ -32,6 +34,9 @@ const READY_SECONDS: u64 = 20;
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ProxyKind {
     Twinsite,
+    /// Another build of twinsite, which `--baseline` selects
+    #[value(skip)]
+    Baseline,
     Nginx,
     Haproxy,
     Caddy,
@@ -40,8 +45,9 @@ pub(crate) enum ProxyKind {
 }
 
 impl ProxyKind {
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::Twinsite,
+        Self::Baseline,
         Self::Nginx,
         Self::Haproxy,
         Self::Caddy,
@@ -49,9 +55,14 @@ impl ProxyKind {
     ];
     pub(crate) const PEERS: [Self; 3] = [Self::Nginx, Self::Haproxy, Self::Caddy];
 
+    pub(crate) const fn is_node(self) -> bool {
+        matches!(self, Self::Twinsite | Self::Baseline)
+    }
+
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Twinsite => "twinsite",
+            Self::Baseline => "baseline",
             Self::Nginx => "nginx",
             Self::Haproxy => "HAProxy",
             Self::Caddy => "Caddy",
@@ -75,6 +86,37 @@ pub(crate) struct ListenAddresses {
 }
 
 impl ListenAddresses {
+    /// Finds a block of free ports for the shared upstreams, and one for each proxy. Each proxy
+    /// also gets its own loopback address.
+    pub(crate) fn find_free() -> Result<BTreeMap<ProxyKind, Self>, BenchError> {
+        let mut blocks = (21_000..22_000_u16).step_by(BLOCK_PORTS.into());
+        let mut next_block = |ip: Ipv4Addr| {
+            let is_free = |port: u16| {
+                [Ipv4Addr::LOCALHOST, ip]
+                    .iter()
+                    .all(|ip| TcpListener::bind((*ip, port)).is_ok())
+            };
+            blocks
+                .find(|first| (*first..*first + BLOCK_PORTS).all(is_free))
+                .ok_or_else(|| BenchError::io("ports")(std::io::ErrorKind::AddrInUse.into()))
+        };
+
+        let first = next_block(Ipv4Addr::LOCALHOST)?;
+        let upstreams = [0, 1, 2].map(|offset| (Ipv4Addr::LOCALHOST, first + offset).into());
+
+        let mut all = BTreeMap::new();
+        for (host, kind) in (10..).zip(ProxyKind::ALL) {
+            let ip = Ipv4Addr::new(127, 0, 0, host);
+            let places = Self {
+                proxy: (ip, next_block(ip)?).into(),
+                upstreams,
+                is_tcp: false,
+            };
+            all.insert(kind, places);
+        }
+        Ok(all)
+    }
+
     /// Returns the proxy's TLS address.
     pub(crate) fn tls(&self) -> SocketAddr {
         SocketAddr::new(self.proxy.ip(), self.proxy.port() + 6)
@@ -113,12 +155,13 @@ impl ProxyProcess {
         let error_out = out
             .try_clone()
             .map_err(BenchError::io(log.display().to_string()))?;
-        let guardian = (peer == ProxyKind::Twinsite)
-            .then(|| guardian(&programs.twinsite, &home))
+        let guardian = peer
+            .is_node()
+            .then(|| guardian(programs.node(peer), &home))
             .transpose()?;
         let mut command = Command::new("taskset");
         command
-            .args(["--cpu-list", PROXY_PROCESSOR])
+            .args(["--cpu-list", &PROXY_PROCESSOR.to_string()])
             .arg(&program)
             .args(arguments);
 
@@ -210,7 +253,7 @@ pub(crate) fn end(child: &mut Child) {
 fn guardian(twinsite: &Path, home: &Path) -> Result<Child, BenchError> {
     let mut command = Command::new("taskset");
     command
-        .args(["--cpu-list", OTHER_PROCESSOR])
+        .args(["--cpu-list", &OTHER_PROCESSOR.to_string()])
         .arg(twinsite)
         .args(["guardian", "--config"]);
     command
@@ -306,7 +349,7 @@ fn configured(
                 arguments,
             )
         }
-        ProxyKind::Twinsite => {
+        ProxyKind::Twinsite | ProxyKind::Baseline => {
             write("cluster.toml", &cluster(places, home))?;
             write("node.toml", NODE)?;
             let cluster: ClusterName = ClusterName::new("bench")
@@ -318,7 +361,7 @@ fn configured(
             write("node.pem", &identity.certificate)?;
             write("node.key", &identity.key)?;
             (
-                programs.twinsite.clone(),
+                programs.node(peer).clone(),
                 vec!["node".into(), "--config".into(), word("node.toml")],
             )
         }

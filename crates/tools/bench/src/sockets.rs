@@ -1,33 +1,22 @@
-//! WebSocket load generators: echo clients and idle clients.
+//! A client's connection to a proxy. It sends prepared bytes, and checks only status and length.
 
-use crate::deadline::MARGIN;
+use crate::frames;
 use crate::proxies::HOST;
-use crate::upstream::ECHO;
-use bytes::Bytes;
-use futures_util::{SinkExt, StreamExt};
-use rustls::ClientConfig;
-use rustls::NamedGroup;
+use crate::upstream::UPGRADE_REQUEST;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
-use serde::{Deserialize, Serialize};
-use std::cell::RefCell;
-use std::io::{self, Read, Write};
+use rustls::{ClientConfig, NamedGroup};
+use std::io::{self, BufRead};
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::task::{JoinSet, LocalSet};
-use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
-use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::{WebSocketStream, client_async};
 use twinsite_connector::accept_any_certificate;
 
-/// Number of concurrent handshakes, limited so that no accept queue overflows.
-const AT_A_TIME: usize = 64;
+/// Room for the head of a response.
+const HEAD_BYTES: usize = 1_024;
+const READ_BYTES_MAX: usize = 128 << 10;
 
 /// The key exchange groups that a client offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,174 +27,130 @@ pub(crate) enum KeyExchange {
     Browser,
 }
 
-/// The result of a message or handshake run.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct EchoResult {
-    /// Number of messages echoed completely.
-    pub(crate) good: u64,
-    /// Number of connections that closed early or got no response.
-    pub(crate) lost: u64,
-    pub(crate) seconds: f64,
-    pub(crate) p50_us: u64,
-    pub(crate) p99_us: u64,
+/// A plain or TLS stream.
+pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
+
+/// A port of a proxy.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) address: SocketAddr,
+    pub(crate) tls: Option<TlsConnector>,
 }
 
-/// Sends messages on each connection, waiting for every echo, and prints the result.
-pub(crate) fn echo(
-    at: SocketAddr,
-    tls: bool,
-    connections: usize,
-    bytes: usize,
-    lasts: Duration,
-) -> io::Result<()> {
-    let echoed = block_on(async {
-        let sockets = open(at, tls, connections).await?;
-        let times = Rc::new(RefCell::new(Vec::new()));
-        let began = Instant::now();
-        let until = began + lasts;
-        let mut all = JoinSet::new();
-        for socket in sockets {
-            all.spawn_local(ping_pong(
-                socket,
-                Bytes::from(vec![b'm'; bytes]),
-                until,
-                Rc::clone(&times),
-            ));
-        }
-
-        let lost = count_lost(all, lasts + MARGIN, |is_complete| is_complete).await;
-        let seconds = began.elapsed().as_secs_f64();
-        let mut times = times.take();
-        times.sort_unstable();
-
-        let at = |percent| {
-            times
-                .get(times.len() * percent / 100)
-                .copied()
-                .unwrap_or_default()
+impl Target {
+    pub(crate) async fn connect(&self) -> io::Result<Box<dyn ByteStream>> {
+        let stream = TcpStream::connect(self.address).await?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = &self.tls else {
+            return Ok(Box::new(stream));
         };
-        Ok(EchoResult {
-            good: times.len() as u64,
-            lost,
-            seconds,
-            p50_us: at(50),
-            p99_us: at(99),
+
+        let name = ServerName::try_from(HOST).map_err(io::Error::other)?;
+        Ok(Box::new(Box::pin(tls.connect(name, stream)).await?))
+    }
+}
+
+/// A connection with HTTP/1.1, or a WebSocket.
+pub(crate) struct Connection {
+    stream: Box<dyn ByteStream>,
+    buffer: Vec<u8>,
+}
+
+impl Connection {
+    /// Connects, with a buffer that suits bodies or messages of this size.
+    pub(crate) async fn open(target: &Target, bytes: usize) -> io::Result<Self> {
+        Ok(Self {
+            stream: target.connect().await?,
+            buffer: Vec::with_capacity(READ_BYTES_MAX.min(HEAD_BYTES + bytes)),
         })
-    })?;
-    println_json(&echoed)
-}
+    }
 
-/// Returns the number of clients that fail, or that do not end within `limit`. One timer serves all
-/// of them, so a message has no additional cost.
-async fn count_lost<T: 'static>(
-    mut clients: JoinSet<T>,
-    limit: Duration,
-    is_good: fn(T) -> bool,
-) -> u64 {
-    let mut lost = clients.len() as u64;
-    let all_ended = async {
-        while let Some(ended) = clients.join_next().await {
-            lost -= u64::from(ended.is_ok_and(is_good));
-        }
-    };
-    timeout(limit, all_ended).await.ok();
-    lost
-}
+    pub(crate) async fn open_websocket(target: &Target, bytes: usize) -> io::Result<Self> {
+        let mut this = Self::open(target, bytes).await?;
+        this.request(UPGRADE_REQUEST, b"HTTP/1.1 101", 0).await?;
+        Ok(this)
+    }
 
-async fn ping_pong(
-    mut socket: Socket,
-    text: Bytes,
-    until: Instant,
-    times: Rc<RefCell<Vec<u64>>>,
-) -> bool {
-    while Instant::now() < until {
-        let sent = Instant::now();
-        if socket.send(Message::Binary(text.clone())).await.is_err() {
-            return false;
-        }
+    /// Sends a request, and reads a response that must begin with `status`.
+    pub(crate) async fn request(
+        &mut self,
+        request: &[u8],
+        status: &[u8],
+        body_bytes: usize,
+    ) -> io::Result<()> {
+        self.send(request).await?;
 
-        match socket.next().await {
-            Some(Ok(Message::Binary(back))) if back.len() == text.len() => {
-                times
-                    .borrow_mut()
-                    .push(u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX));
+        let head_bytes = loop {
+            self.read().await?;
+            if let Some(length) = head_length(&self.buffer) {
+                break length;
             }
-            _ => return false,
+        };
+        if !self.buffer.starts_with(status) {
+            let head = String::from_utf8_lossy(&self.buffer);
+            let line = head.lines().next().unwrap_or_default();
+            return Err(io::Error::other(format!("the response is `{line}`")));
+        }
+
+        self.discard(head_bytes + body_bytes).await
+    }
+
+    /// Sends a frame, and reads its echo.
+    pub(crate) async fn echo(&mut self, frame: &[u8]) -> io::Result<()> {
+        self.send(frame).await?;
+        self.discard(frame.len() - frames::MASK_BYTES).await
+    }
+
+    /// Lets the upstream close first. No ephemeral port then stays in `TIME_WAIT`, which would slow
+    /// down later connections.
+    pub(crate) async fn close_websocket(mut self) -> io::Result<()> {
+        self.send(&frames::CLOSE).await?;
+        self.stream.read_to_end(&mut self.buffer).await.map(drop)
+    }
+
+    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.buffer.clear();
+        self.stream.write_all(bytes).await?;
+        self.stream.flush().await
+    }
+
+    async fn read(&mut self) -> io::Result<usize> {
+        match self.stream.read_buf(&mut self.buffer).await? {
+            0 => Err(io::Error::other("the connection was closed")),
+            count => Ok(count),
         }
     }
-    true
-}
 
-/// Opens the connections, prints their number, and holds them until stdin closes.
-pub(crate) fn idle(at: SocketAddr, tls: bool, connections: usize) -> io::Result<()> {
-    block_on(async {
-        let sockets = open(at, tls, connections).await?;
-        println_json(&sockets.len())?;
-        tokio::task::spawn_blocking(|| io::stdin().read_to_end(&mut Vec::new()))
-            .await
-            .ok();
-        drop(sockets);
-        Ok(())
-    })
-}
-
-/// Performs TLS handshakes repeatedly, eight at a time, and prints the result.
-pub(crate) fn handshakes(
-    at: SocketAddr,
-    key_exchange: KeyExchange,
-    lasts: Duration,
-) -> io::Result<()> {
-    let shaken = block_on(async {
-        let connector = connector(key_exchange)?;
-        let times = Rc::new(RefCell::new(Vec::new()));
-        let began = Instant::now();
-        let mut all = JoinSet::new();
-        for _ in 0..8 {
-            let connector = connector.clone();
-            let times = Rc::clone(&times);
-            all.spawn_local(async move {
-                while began.elapsed() < lasts {
-                    let sent = Instant::now();
-                    shake_hands(at, &connector).await?;
-                    times
-                        .borrow_mut()
-                        .push(u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX));
-                }
-                io::Result::Ok(())
-            });
+    /// Reads until this many bytes have arrived, including those in the buffer.
+    async fn discard(&mut self, expected: usize) -> io::Result<()> {
+        let mut received = self.buffer.len();
+        while received < expected {
+            self.buffer.clear();
+            received += self.read().await?;
         }
-
-        let lost = count_lost(all, lasts + MARGIN, |ended| ended.is_ok()).await;
-        let seconds = began.elapsed().as_secs_f64();
-        let mut times = times.take();
-        times.sort_unstable();
-
-        let at = |percent| {
-            times
-                .get(times.len() * percent / 100)
-                .copied()
-                .unwrap_or_default()
-        };
-        Ok(EchoResult {
-            good: times.len() as u64,
-            lost,
-            seconds,
-            p50_us: at(50),
-            p99_us: at(99),
-        })
-    })?;
-    println_json(&shaken)
+        check_length(received, expected)
+    }
 }
 
-/// A plain or TLS stream.
-trait ByteStream: AsyncRead + AsyncWrite + Unpin {}
+pub(crate) fn check_length(received: usize, expected: usize) -> io::Result<()> {
+    if received == expected {
+        return Ok(());
+    }
+    let problem = format!("the response has {received} bytes instead of {expected}");
+    Err(io::Error::other(problem))
+}
 
-impl<T: AsyncRead + AsyncWrite + Unpin> ByteStream for T {}
-
-type Socket = WebSocketStream<Box<dyn ByteStream>>;
-
-fn connector(key_exchange: KeyExchange) -> io::Result<TlsConnector> {
-    Ok(Arc::new(client_config(key_exchange)?).into())
+/// Returns the length of a complete head, with its empty line.
+fn head_length(response: &[u8]) -> Option<usize> {
+    let mut rest = response;
+    while rest.skip_until(b'\n').ok()? > 0 {
+        if let [b'\r', b'\n', body @ ..] = rest {
+            return Some(response.len() - body.len());
+        }
+    }
+    None
 }
 
 /// Returns the settings of a client that resumes no session.
@@ -233,70 +178,4 @@ pub(crate) fn client_config(key_exchange: KeyExchange) -> io::Result<ClientConfi
         .with_no_client_auth();
     config.resumption = Resumption::disabled();
     Ok(config)
-}
-
-async fn shake_hands(at: SocketAddr, connector: &TlsConnector) -> io::Result<TlsStream<TcpStream>> {
-    let stream = TcpStream::connect(at).await?;
-    stream.set_nodelay(true)?;
-    let name = ServerName::try_from(HOST).map_err(io::Error::other)?;
-    connector.connect(name, stream).await
-}
-
-async fn open(at: SocketAddr, tls: bool, connections: usize) -> io::Result<Vec<Socket>> {
-    let connector = connector(KeyExchange::Browser)?;
-    let mut open = Vec::with_capacity(connections);
-    while open.len() < connections {
-        let mut begun = JoinSet::new();
-        for _ in 0..AT_A_TIME.min(connections - open.len()) {
-            let connector = connector.clone();
-            begun.spawn_local(async move {
-                let stream: Box<dyn ByteStream> = if tls {
-                    Box::new(shake_hands(at, &connector).await?)
-                } else {
-                    let stream = TcpStream::connect(at).await?;
-                    stream.set_nodelay(true)?;
-                    Box::new(stream)
-                };
-                let opened = client_async(format!("ws://{HOST}{ECHO}"), stream).await;
-                opened.map(|(socket, _)| socket).map_err(io::Error::other)
-            });
-        }
-
-        while let Some(opened) = timeout(MARGIN, begun.join_next()).await? {
-            open.push(opened.map_err(io::Error::other)??);
-        }
-    }
-    Ok(open)
-}
-
-fn block_on<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    LocalSet::new().block_on(&runtime, work)
-}
-
-/// Prints a line of JSON for the parent process.
-fn println_json(value: &impl Serialize) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    serde_json::to_writer(&mut out, value)?;
-    out.write_all(b"\n")?;
-    out.flush()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_client_without_a_response_counts_as_lost() {
-        let mut clients = JoinSet::new();
-        clients.spawn(async { true });
-        clients.spawn(async { false });
-        clients.spawn(std::future::pending());
-        assert_eq!(
-            count_lost(clients, Duration::from_millis(50), |is_good| is_good).await,
-            2
-        );
-    }
 }

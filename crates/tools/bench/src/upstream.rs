@@ -1,120 +1,133 @@
-//! The upstream behind the proxies: fixed-size responses and a WebSocket echo.
+//! The upstream behind the proxies: prepared responses and a WebSocket echo.
+//!
+//! The upstream must be cheaper than a proxy, so it understands only the benchmark's own clients.
+//! Those send no request body, and wait for each response or echo.
 
-use bytes::Bytes;
-use futures_util::{SinkExt, StreamExt};
-use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use std::convert::Infallible;
+use crate::frames;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{LocalSet, spawn_local};
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tokio_tungstenite::tungstenite::protocol::Role;
 
-/// Paths and their response sizes, in bytes.
-pub(crate) const SIZES: [(&str, usize); 4] = [
-    ("/small", 128),
-    ("/64k", 64 * 1024),
-    ("/10m", 10 * 1024 * 1024),
-    ("/health", 2),
-];
-/// Path of the WebSocket echo.
-pub(crate) const ECHO: &str = "/echo";
+/// A path, with the size of its body.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Page {
+    pub(crate) path: &'static str,
+    pub(crate) bytes: usize,
+}
+
+impl Page {
+    pub(crate) const SMALL: Self = Self::new("/small", 128);
+    pub(crate) const MEDIUM: Self = Self::new("/64k", 64 << 10);
+    pub(crate) const LARGE: Self = Self::new("/10m", 10 << 20);
+    const HEALTH: Self = Self::new("/health", 2);
+
+    pub(crate) const fn new(path: &'static str, bytes: usize) -> Self {
+        Self { path, bytes }
+    }
+}
+
+/// The request for the echo. Its key is the example of RFC 6455, so the response is constant too.
+pub(crate) const UPGRADE_REQUEST: &[u8] = b"GET /echo HTTP/1.1\r\n\
+    Host: bench.example\r\n\
+    Connection: Upgrade\r\n\
+    Upgrade: websocket\r\n\
+    Sec-WebSocket-Version: 13\r\n\
+    Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+const UPGRADE_RESPONSE: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\n\
+    connection: Upgrade\r\n\
+    upgrade: websocket\r\n\
+    sec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\
+    date: Thu, 01 Jan 2026 00:00:00 GMT\r\n\r\n";
+const NOT_FOUND: &[u8] = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n";
+
+struct PreparedResponse {
+    request_start: Vec<u8>,
+    bytes: Vec<u8>,
+}
+
+impl PreparedResponse {
+    fn of(Page { path, bytes }: Page) -> Self {
+        let head = format!(
+            "HTTP/1.1 200 OK\r\n\
+             content-length: {bytes}\r\n\
+             date: Thu, 01 Jan 2026 00:00:00 GMT\r\n\r\n"
+        );
+        Self {
+            request_start: format!("GET {path} ").into_bytes(),
+            bytes: [head.into_bytes(), vec![b'x'; bytes]].concat(),
+        }
+    }
+}
 
 /// Serves on all these addresses until the process ends.
 pub(crate) fn serve(addresses: &[SocketAddr]) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let listeners = addresses
-        .iter()
-        .map(std::net::TcpListener::bind)
-        .collect::<Result<Vec<_>, _>>()?;
 
-    LocalSet::new().block_on(&runtime, async {
-        let bodies: [Bytes; SIZES.len()] = SIZES.map(|(_, size)| Bytes::from(vec![b'x'; size]));
-        for listener in listeners {
-            listener.set_nonblocking(true)?;
-            let listener = TcpListener::from_std(listener)?;
-            spawn_local(accept(listener, bodies.clone()));
+    runtime.block_on(async {
+        for address in addresses {
+            tokio::spawn(accept(TcpListener::bind(address).await?));
         }
-        std::future::pending::<io::Result<()>>().await
+        std::future::pending().await
     })
 }
 
-async fn accept(listener: TcpListener, bodies: [Bytes; SIZES.len()]) {
+/// Serves the connections of one listener.
+pub(crate) async fn accept(listener: TcpListener) {
+    let pages = [Page::SMALL, Page::MEDIUM, Page::LARGE, Page::HEALTH];
+    let responses = Arc::new(pages.map(PreparedResponse::of));
+    // The connections inherit this option.
+    rustix::net::sockopt::set_tcp_nodelay(&listener, true).ok();
+
     loop {
         // Out of descriptors: waiting clients are accepted after other connections close.
         let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
             continue;
         };
-        stream.set_nodelay(true).ok();
-        spawn_local(connection(stream, bodies.clone()));
+        tokio::spawn(respond(stream, responses.clone()));
     }
 }
 
-async fn connection(stream: TcpStream, bodies: [Bytes; SIZES.len()]) {
-    let service = service_fn(|request| {
-        let response = answer(request, &bodies);
-        async move { Ok::<_, Infallible>(response) }
-    });
-    let connection =
-        hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);
-    // A client disconnect is not an upstream error.
-    connection.with_upgrades().await.ok();
-}
-
-fn answer(mut request: Request<Incoming>, bodies: &[Bytes; SIZES.len()]) -> Response<Full<Bytes>> {
-    let path = request.uri().path();
-    if path == ECHO {
-        return echo(&mut request);
-    }
-
-    let found = SIZES.iter().position(|(known, _)| *known == path);
-    let (status, body) = match found {
-        Some(index) => (StatusCode::OK, bodies[index].clone()),
-        None => (StatusCode::NOT_FOUND, Bytes::new()),
-    };
-    let mut response = Response::new(Full::new(body));
-    *response.status_mut() = status;
-    response
-}
-
-fn echo(request: &mut Request<Incoming>) -> Response<Full<Bytes>> {
-    let key = request
-        .headers()
-        .get(header::SEC_WEBSOCKET_KEY)
-        .map(|key| derive_accept_key(key.as_bytes()));
-    let accept = key.and_then(|key| HeaderValue::from_str(&key).ok());
-    let mut response = Response::new(Full::default());
-    let Some(accept) = accept else {
-        *response.status_mut() = StatusCode::BAD_REQUEST;
-        return response;
-    };
-
-    let upgrade = hyper::upgrade::on(request);
-    spawn_local(async move {
-        let Ok(upgraded) = upgrade.await else { return };
-        let socket =
-            WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, None).await;
-        let (mut out, mut heard) = socket.split();
-        while let Some(Ok(message)) = heard.next().await {
-            if (message.is_text() || message.is_binary()) && out.send(message).await.is_err() {
-                return;
-            }
+async fn respond(mut stream: TcpStream, responses: Arc<[PreparedResponse]>) -> io::Result<()> {
+    let mut request = Vec::with_capacity(1_024);
+    while stream.read_buf(&mut request).await? > 0 {
+        if !request.ends_with(b"\r\n\r\n") {
+            continue;
         }
-    });
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
 
-    let headers = response.headers_mut();
-    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-    headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
-    response
+        if request.starts_with(b"GET /echo ") {
+            stream.write_all(UPGRADE_RESPONSE).await?;
+            request.clear();
+            return echo(stream, request).await;
+        }
+
+        let found = responses
+            .iter()
+            .find(|response| request.starts_with(&response.request_start));
+        let response = found.map_or(NOT_FOUND, |response| &response.bytes);
+        stream.write_all(response).await?;
+        request.clear();
+    }
+    Ok(())
+}
+
+async fn echo(mut stream: TcpStream, mut frame: Vec<u8>) -> io::Result<()> {
+    while stream.read_buf(&mut frame).await? > 0 {
+        let is_last = frame == frames::CLOSE;
+        let Some(echo) = frames::unmask(&mut frame) else {
+            continue;
+        };
+
+        stream.write_all(echo).await?;
+        if is_last {
+            break;
+        }
+        frame.clear();
+    }
+    Ok(())
 }

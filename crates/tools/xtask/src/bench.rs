@@ -86,7 +86,7 @@ enum Benchmark {
     /// Compare failover with keepalived in a lab: how long clients wait, and how long two hosts
     /// answer. Needs root; each run of all systems takes about five minutes
     Failover(Failover),
-    /// Compare the proxy's cost per request and message with other proxies, each alone on one
+    /// Compare the proxy's cost per request and message with other proxies, in turns on one
     /// processor
     Proxy {
         /// Options for `twinsite-bench proxy`; see its --help
@@ -254,7 +254,6 @@ fn clusters(
 
 fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
     let packages = [
-        ("h2load", "nghttp2-client"),
         ("nginx", "nginx"),
         ("haproxy", "haproxy"),
         ("caddy", "caddy"),
@@ -263,9 +262,9 @@ fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
     require("proxy", &packages, options)?;
 
     let mut command = profile.command("proxy", options)?;
-    // A partial run is only printed, not saved.
+    // A partial run, or a comparison of two builds, is only printed, not saved.
     if options.iter().any(|option| {
-        ["--case", "--proxy"]
+        ["--case", "--proxy", "--baseline"]
             .iter()
             .any(|part| option.starts_with(part))
     }) {

@@ -138,10 +138,7 @@ pub fn counts() -> Result<PathBuf, TaskError> {
 /// Runs the proxy and the Redis endpoint of the instrumented program under load. It writes its
 /// counts to `raw`.
 fn train(program: &Path, raw: &Path) -> Result<(), TaskError> {
-    ensure_all(&[
-        ("h2load", "nghttp2-client"),
-        ("redis-server", "redis-server"),
-    ]);
+    ensure_all(&[("redis-server", "redis-server")]);
     run(build().args(["--bin", "twinsite-bench"]))?;
 
     let bench = |arguments: &[&str]| {

@@ -24,7 +24,7 @@ const NPM: &str = "10.9.2";
 
 /// Debian packages that work without an installation. Every package that has a service is among
 /// them.
-const UNPACKABLE: [&str; 16] = [
+const UNPACKABLE: [&str; 15] = [
     "caddy",
     "coturn",
     "haproxy",
@@ -33,7 +33,6 @@ const UNPACKABLE: [&str; 16] = [
     "libfaketime",
     "libnginx-mod-stream",
     "nftables",
-    "nghttp2-client",
     "nginx",
     "openssh-sftp-server",
     "pebble",
