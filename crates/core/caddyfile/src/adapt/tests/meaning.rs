@@ -162,6 +162,16 @@ fn a_header_leaves_the_cookies_of_the_upstream() {
 }
 
 #[test]
+fn replacing_the_upstreams_cache_control_warns_of_private_responses() {
+    let with = |sign| site(&format!("header {sign}Cache-Control a\nreverse_proxy a:1"));
+    assert_warning(&with(""), "2:1", "even `private`");
+    assert_eq!(edits(&with("+")), "<+cache-control=a");
+    for sign in ["+", "?", ">"] {
+        assert_no_warning(&with(sign), "without `defer`");
+    }
+}
+
+#[test]
 fn an_http_site_behind_a_proxy_gets_requests_that_began_as_https() {
     let text = format!(
         "{{\nservers {{\ntrusted_proxies static 192.0.2.1\n}}\n}}\n{}",
