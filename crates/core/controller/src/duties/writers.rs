@@ -6,7 +6,10 @@
 use crate::evidence::view::View;
 use twinsite_model::spec::TcpRouteSpec;
 use twinsite_model::state::writer::{WRITER_PERMIT, Writer};
-use twinsite_model::{Command, DisabledRule, Format, RouteName, UpstreamName, Verdict};
+use twinsite_model::{Command, DisabledRule, Format, NodeId, RouteName, UpstreamName, Verdict};
+
+/// Number of long delays for which an unhealthy writer stays, while an address may move to it.
+const MOVE_DELAYS: u32 = 3;
 
 /// Returns the choices and activations that are due. Every report repeats this evaluation.
 pub(crate) fn commands(view: &View<'_>) -> Vec<Command> {
@@ -52,9 +55,55 @@ fn successor<'a>(view: &View<'_>, route: &'a TcpRouteSpec) -> Option<&'a Upstrea
     match state.writer(&route.name).map(|name| state.verdict(name)) {
         Some(Verdict::Healthy | Verdict::Unknown) => None,
         Some(Verdict::Draining) => best(Verdict::Healthy),
+        Some(Verdict::Unhealthy) if awaits_move(view, route) => None,
         Some(Verdict::Unhealthy) => any_passing(),
         None => any_passing().filter(|name| !awaits_earlier_verdict(view, route, name)),
     }
+}
+
+/// Whether an unhealthy writer stays for now, because an address should move to its site.
+///
+/// In a cut between the sites, another route may have its only primary at that site. A new writer
+/// on this side would then leave no node that serves both routes.
+fn awaits_move(view: &View<'_>, route: &TcpRouteSpec) -> bool {
+    let state = view.state;
+    let Some(writer) = state.writer(&route.name) else {
+        return false;
+    };
+
+    let long_delay = view.timing.detection_time().max(view.index.probe_round());
+    let record = state.verdicts.get(writer);
+    let is_recent = record.is_some_and(|it| view.wall().since(it.since) < MOVE_DELAYS * long_delay);
+
+    let site_of = |name: &UpstreamName| view.index.upstream_site(name);
+    let mut local_nodes = view
+        .serving_nodes()
+        .filter(|it| Some(&it.site) == site_of(writer));
+    let is_reached_locally = local_nodes.any(|node| may_reach(view, node.id, writer));
+
+    let needs_that_site = |other: &TcpRouteSpec| {
+        let mut servers = other.upstreams.iter();
+        let has_alternative = servers.any(|name| {
+            site_of(name) != site_of(writer) && state.verdict(name) == Verdict::Healthy
+        });
+        state.writer(&other.name).and_then(site_of) == site_of(writer) && !has_alternative
+    };
+    let mut others = view
+        .spec
+        .primary_routes()
+        .filter(|it| it.name != route.name);
+
+    is_recent && is_reached_locally && others.any(needs_that_site)
+}
+
+/// Whether a node may find a server healthy. The cut can hide the node from the leader too.
+fn may_reach(view: &View<'_>, node: NodeId, server: &UpstreamName) -> bool {
+    if view.contact(node).is_heard() {
+        return view.leader_term.health_votes.is_good(node, server) != Some(false);
+    }
+
+    let mut reports = view.heard_reports();
+    reports.any(|report| report.peers_heard.contains(&node))
 }
 
 /// Whether a server before the candidate may get its first verdict in the same round of probes.

@@ -155,3 +155,54 @@ fn a_gap_of_the_health_page_is_no_outage_but_a_dead_writer_is() {
         );
     }
 }
+
+/// Returns a cluster with two writers at sbg. Only the first route has a server at gra too.
+fn with_two_writers_at_sbg() -> Cluster {
+    with_writer(|spec| {
+        spec.tcp_routes[0].upstreams.reverse();
+        let mut server = spec.upstreams.last().unwrap().clone();
+        server.name = "queue-sbg".parse().unwrap();
+        server.address = "sbg:5672".to_owned();
+
+        spec.floating_ips[0].ports.push(5672);
+        spec.tcp_routes.push(TcpRouteSpec {
+            name: "queue".parse().unwrap(),
+            port: 5672,
+            upstreams: vec![server.name.clone()],
+            ..spec.tcp_routes[0].clone()
+        });
+        spec.upstreams.push(server);
+    })
+}
+
+#[test]
+fn a_cut_does_not_separate_two_writers() {
+    let mut cluster = with_two_writers_at_sbg();
+    cluster.cut_off.extend([GRA_1, GRA_2, SBG_1, SBG_2]);
+
+    cluster.run(30 * SECOND);
+    assert_eq!(cluster.owner_node(), Some(SBG_1));
+    assert_eq!(active(&cluster), Some("db-sbg"));
+}
+
+#[test]
+fn a_demoted_writer_does_not_wait_for_a_move() {
+    let mut cluster = with_two_writers_at_sbg();
+    cluster.network.replicas.push("db-sbg".parse().unwrap());
+
+    let took = cluster.run_until("a new choice", |it| active(it).is_none());
+    assert!(took < SECOND, "{took:?}");
+}
+
+#[test]
+fn the_writer_of_a_silent_site_stays_only_while_a_node_reaches_that_site() {
+    let mut cluster = with_two_writers_at_sbg();
+    cluster.cut_off.extend([GRA_1, GRA_2]);
+    cluster.silent.extend([SBG_1, SBG_2]);
+    cluster.run(3 * SECOND);
+    assert_eq!(active(&cluster), Some("db-sbg"));
+
+    cluster.adjust_report = |report| report.peers_heard.retain(|it| ![SBG_1, SBG_2].contains(it));
+    let took = cluster.run_until("a new choice", |it| active(it).is_none());
+    assert!(took < SECOND, "{took:?}");
+}

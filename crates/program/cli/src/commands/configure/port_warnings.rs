@@ -1,4 +1,4 @@
-//! Warns of a port that would serve other routes, or that a host could not serve.
+//! Warns of a port that would serve other routes or fewer clients, or that a host could not serve.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,6 +16,7 @@ pub(super) async fn port_warnings(
     spec_json: String,
 ) -> Vec<String> {
     let mut warnings = lost_tcp_routes(former, wanted);
+    warnings.extend(ended_sessions(former, wanted));
     if former.floating_ips != wanted.floating_ips {
         let request = v1::CheckHostsRequest {
             spec_json,
@@ -55,6 +56,33 @@ fn lost_tcp_routes(former: &ClusterSpec, wanted: &ClusterSpec) -> Vec<String> {
             )
         })
         .collect()
+}
+
+/// Returns a line for each TCP route whose change ends connections, although its port stays.
+fn ended_sessions(former: &ClusterSpec, wanted: &ClusterSpec) -> Vec<String> {
+    let mut lines = Vec::new();
+    for before in &former.tcp_routes {
+        let name = &before.name;
+        let Some(after) = wanted.tcp_routes.iter().find(|it| it.name == *name) else {
+            if wanted.tcp_routes.iter().any(|it| it.port == before.port) {
+                lines.push(format!(
+                    "the connections of the TCP route `{name}` end, also if it is only renamed"
+                ));
+            }
+            continue;
+        };
+
+        let mut networks = before.client_ips.iter();
+        let loses_network =
+            before.client_ips.is_empty() || networks.any(|it| !after.client_ips.contains(it));
+        if loses_network && !after.client_ips.is_empty() {
+            lines.push(format!(
+                "the TCP route `{name}` ends all connections from outside its new `client_ips`; \
+                 a trial notices a mistake there only with --confirm"
+            ));
+        }
+    }
+    lines
 }
 
 /// The cluster refuses a change only if no host could serve. This also names a single host.
@@ -98,5 +126,28 @@ mod tests {
         };
         let lines = Vec::from_iter(new_obstacles(&[v1::HostCheck::default(), standby]));
         assert_eq!(lines, ["sbg-1 could not serve `public`: port 25 is taken"]);
+    }
+
+    #[test]
+    fn fewer_networks_and_a_new_name_end_sessions() {
+        let spec = |name: &str, networks: &[&str]| {
+            let example = include_str!("../../../../../../deploy/example/cluster.toml");
+            let mut spec = twinsite_model::spec::from_toml(example).unwrap();
+            let route = serde_json::json!({
+                "name": name,
+                "port": 1,
+                "upstreams": [],
+                "client_ips": networks,
+            });
+            spec.tcp_routes = vec![serde_json::from_value(route).unwrap()];
+            spec
+        };
+        let open = spec("db", &[]);
+        let restricted = spec("db", &["10.0.0.0/8"]);
+
+        assert_eq!(ended_sessions(&open, &restricted).len(), 1);
+        assert_eq!(ended_sessions(&open, &spec("other", &[])).len(), 1);
+        assert!(ended_sessions(&restricted, &open).is_empty());
+        assert!(ended_sessions(&restricted, &restricted).is_empty());
     }
 }

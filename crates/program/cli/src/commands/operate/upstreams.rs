@@ -34,11 +34,22 @@ pub(crate) async fn upstream(command: &UpstreamCommand) -> Result<Exit, CliError
 
 async fn drain(arguments: &DrainArguments, draining: bool) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
+    let upstreams = client.state().await?.state.unwrap_or_default().upstreams;
+    let is_writer = upstreams
+        .iter()
+        .any(|it| it.name == arguments.upstream.as_str() && !it.writer_of.is_empty());
+
     let timeout = arguments.deadline.map(|deadline| deadline.0);
     let revision = client
         .set_drain(&arguments.upstream, draining, timeout)
         .await?;
-    let text = if draining {
+
+    let text = if draining && is_writer {
+        format!(
+            "{} drains: as a writer, it loses all its clients once another server is healthy",
+            arguments.upstream
+        )
+    } else if draining {
         format!(
             "{} drains: it keeps its present clients, and new ones go to other upstreams",
             arguments.upstream
