@@ -25,7 +25,7 @@ use crate::closing::Work;
 use crate::exchange::http1::Http1Connection;
 use crate::observe::outcomes::TunnelClient;
 use crate::respond::finish::ResponseFinalizer;
-use crate::route::table::{Upstream, UpstreamGuard};
+use crate::route::table::{Session, Upstream, UpstreamGuard};
 use crate::runtime::context::{ConnectionGuard, Context};
 use crate::runtime::memory::MemoryAccount;
 use crate::runtime::poll_on_wake::poll_on_wake;
@@ -35,10 +35,11 @@ use frames::{GOING_AWAY, SERVICE_RESTART};
 use hyper::upgrade::{OnUpgrade, Parts};
 use hyper_util::rt::TokioIo;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -224,7 +225,7 @@ impl Tunnel {
 
     /// Copies bytes, and then sends the close frame that the reason for the end requires.
     async fn relay(&mut self, copy: &mut Relay) -> EndReason {
-        let ended = self.carry(copy).await;
+        let ended = self.carry(copy, None).await;
         if self.is_websocket
             && let Some(frame) = ended.close_frame()
         {
@@ -242,7 +243,7 @@ impl Tunnel {
     ///
     /// After an event, the caller must end the connections, for example with a close frame or a
     /// reset.
-    async fn carry(&mut self, copy: &mut Relay) -> EndReason {
+    async fn carry(&mut self, copy: &mut Relay, mut session: Option<&mut Session>) -> EndReason {
         // The time at which a drain closes this tunnel, if there is one. `apply_phase` sets or
         // clears it, and returns a reason if the group has closed.
         let mut drain_deadline = None;
@@ -269,14 +270,15 @@ impl Tunnel {
 
             // Traffic wakes this task often. `poll_on_wake` polls the rare events only when one of
             // them has caused the wake-up.
+            let is_session = session.is_some();
             let event = {
                 let event = pin!(async {
                     tokio::select! {
                         biased;
                         Ok(()) = self.phases.changed() => Event::Phase,
                         Ok(()) = self.given_up.changed() => Event::Upstream,
-                        why = close_requested(self.live.as_ref()) => {
-                            Event::Ended(EndReason::Left(why))
+                        why = end_requested(self.live.as_ref(), session.as_deref_mut()) => {
+                            Event::Ended(why)
                         }
                         // A full node revokes a connection's permit to make room for another
                         // client.
@@ -287,13 +289,21 @@ impl Tunnel {
                     }
                 });
 
-                tokio::select! {
-                    biased;
-                    done = poll_fn(|cx| copy.poll(cx)) => {
-                        return if done.is_ok() { EndReason::Closed } else { EndReason::Broken };
+                let mut event = poll_on_wake(event);
+                let copy = &mut *copy;
+                poll_fn(move |cx| {
+                    // A deposed server must get no further byte, so a session's events come first.
+                    if is_session && let ready @ Poll::Ready(_) = Pin::new(&mut event).poll(cx) {
+                        return ready;
                     }
-                    event = poll_on_wake(event) => event,
-                }
+
+                    match copy.poll(cx) {
+                        Poll::Ready(Ok(())) => Poll::Ready(Event::Ended(EndReason::Closed)),
+                        Poll::Ready(Err(_)) => Poll::Ready(Event::Ended(EndReason::Broken)),
+                        Poll::Pending => Pin::new(&mut event).poll(cx),
+                    }
+                })
+                .await
             };
 
             match event {
@@ -337,9 +347,15 @@ impl Tunnel {
     }
 }
 
-async fn close_requested(live: Option<&LiveRoom>) -> CloseReason {
-    match live {
-        Some(live) => live.close_signal.wait().await,
-        None => std::future::pending().await,
+/// Waits until a WebSocket's room or a TCP route's rules end the tunnel. A tunnel has at most one
+/// of the two, so both waits share their memory.
+async fn end_requested(live: Option<&LiveRoom>, session: Option<&mut Session>) -> EndReason {
+    if let Some(live) = live {
+        return EndReason::Left(live.close_signal.wait().await);
     }
+    if let Some(session) = session {
+        session.revoked().await;
+        return EndReason::UpstreamLost;
+    }
+    std::future::pending().await
 }

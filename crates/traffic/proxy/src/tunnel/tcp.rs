@@ -19,11 +19,9 @@ use crate::observe::outcomes::{Outcome, OutcomeKey, OutcomeScope};
 use crate::observe::request_stats::{RequestSample, RequestStats};
 use crate::route::table::{RoutingTable, Session, TcpRoute, Upstream};
 use crate::runtime::context::{Context, Core};
-use crate::runtime::poll_on_wake::poll_on_wake;
 use bytes::Bytes;
 use http::StatusCode;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout};
@@ -284,14 +282,7 @@ fn run(
 ) -> impl Future<Output = ()> {
     async move {
         let (relay, tunnel) = &mut parts;
-
-        // The rules come first, so that a deposed server gets no further byte.
-        let revoked = pin!(session.revoked());
-        let ended = tokio::select! {
-            biased;
-            () = poll_on_wake(revoked) => EndReason::UpstreamLost,
-            ended = tunnel.carry(relay) => ended,
-        };
+        let ended = tunnel.carry(relay, Some(&mut session)).await;
 
         // An orderly close would pass a broken stream off as complete.
         if ended != EndReason::Closed {
