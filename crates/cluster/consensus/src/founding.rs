@@ -80,15 +80,18 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 }
             }
 
-            let has_majority = !defers && 2 * empty > plan.voters.len();
+            let are_all_empty = empty == plan.voters.len();
+            let must_wait = defers || (plan.needs_all_voters && !are_all_empty);
+            let has_majority = !must_wait && 2 * empty > plan.voters.len();
             // A silent voter may have the history, so it is asked a second time.
-            if has_majority && (had_majority || empty == plan.voters.len()) {
+            if has_majority && (had_majority || are_all_empty) {
                 return self.shared.published.stopped().is_none();
             }
 
             if !has_majority && !std::mem::replace(&mut is_logged, true) {
                 tracing::info!(
                     voters = plan.voters.len(),
+                    needs_all = plan.needs_all_voters,
                     "bootstrap waits for a majority of the voters"
                 );
             }

@@ -144,6 +144,9 @@ pub struct FoundingPlan {
     pub voters: BTreeMap<NodeId, String>,
     /// The other nodes. They are only asked for a history.
     pub others: BTreeMap<NodeId, String>,
+    /// Whether a majority is not enough, because this node knows of an earlier founding. Every
+    /// voter must then confirm that it has no history.
+    pub needs_all_voters: bool,
 }
 
 impl FoundingPlan {
@@ -156,6 +159,7 @@ impl FoundingPlan {
         Self {
             voters: nodes(true),
             others: nodes(false),
+            needs_all_voters: false,
         }
     }
 }

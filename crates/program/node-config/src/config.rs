@@ -41,7 +41,7 @@ pub struct NodeConfig {
     /// data directory.
     pub cluster_file: PathBuf,
     /// Whether this node may found the cluster, with all voters of `cluster_file`. A new cluster needs it on at
-    /// least one running voter. It has no effect once the node has joined.
+    /// least one running voter. Once the node has joined, it counts only if every voter has lost its data.
     #[serde(default)]
     pub bootstrap: bool,
     /// Initial generation of a new data directory. `twinsite restore` writes it when it recreates a lost cluster.

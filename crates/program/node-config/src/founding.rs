@@ -1,8 +1,9 @@
-//! Lets a host found a cluster only once.
+//! Keeps a host from founding a second cluster beside the first.
 //!
 //! A node that has joined leaves a record beside `node.toml`. The record outlasts the loss of the
-//! data directory, and cancels `bootstrap = true`. It does not apply to the files of another
-//! authority, or to those of `twinsite restore`.
+//! data directory. With the record, `bootstrap = true` counts only if every voter confirms that it
+//! is empty, as when a script resets a test cluster. The record does not apply to the files of
+//! another authority, or to those of `twinsite restore`.
 
 use crate::config::NodeConfig;
 use crate::known_spec::KnownSpec;
@@ -12,7 +13,7 @@ use std::{fs, io};
 /// The directory of the record. The service may write only there.
 pub const DIRECTORY: &str = "joined";
 
-/// Whether this node may found the cluster, if it has no data.
+/// Whether this node may found the cluster with a mere majority of empty voters.
 pub fn is_permitted(config: &NodeConfig) -> bool {
     config.bootstrap && !record_path(config).is_ok_and(|path| path.exists())
 }
@@ -34,7 +35,7 @@ pub fn advice_for_empty_host(config: &NodeConfig) -> Option<String> {
     let is_empty = matches!(KnownSpec::path(&config.data).try_exists(), Ok(false));
     (is_empty && !is_permitted(config)).then(|| {
         format!(
-            "this host has no data, and can only join a running cluster as a new member; if {0} \
+            "this host has no data, and is no founder of a new cluster; if {0} \
              has run before, use `twinsite members replace {0}`, or `twinsite restore` if all \
              hosts are lost",
             config.node

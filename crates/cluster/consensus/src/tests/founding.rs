@@ -17,6 +17,7 @@ fn plan() -> FoundingPlan {
     FoundingPlan {
         voters,
         others: BTreeMap::new(),
+        needs_all_voters: false,
     }
 }
 
@@ -271,4 +272,21 @@ async fn a_late_founder_begins_no_second_history() {
         }
     }
     assert_eq!(founders, [1, 2].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_former_member_founds_only_if_every_voter_is_empty() {
+    let mut cluster = Cluster::without_nodes(|options| {
+        options.founding = Some(FoundingPlan {
+            needs_all_voters: true,
+            ..plan()
+        });
+    });
+    cluster.boot(1).await;
+    cluster.boot(3).await;
+    tokio::time::sleep(DEADLINE).await;
+    assert_eq!(cluster.nodes[&1].history(), LogHistory::Empty);
+
+    cluster.boot(2).await;
+    cluster.propose("new").await;
 }

@@ -519,7 +519,7 @@ fn node_toml(
         node.name
     );
     if bootstrap {
-        text += "bootstrap = true                 # counts only until the cluster is founded\n";
+        text += "bootstrap = true                 # for the first start; it needs no edit later\n";
     }
     text += "data = \"/var/lib/twinsite\"\n\n[tls]\nca = \"credentials/ca.pem\"\n";
     text += &format!("cert = \"{HOST_CERTIFICATE}\"\nkey = \"{HOST_KEY}\"\n\n");

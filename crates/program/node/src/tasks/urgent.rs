@@ -120,7 +120,10 @@ pub(super) async fn prepare_consensus(
     );
     options.membership = credentials.membership().clone();
     options.bias = bias(loaded);
-    options.founding = founding::is_permitted(&loaded.node).then(|| FoundingPlan::of(&loaded.spec));
+    options.founding = loaded.node.bootstrap.then(|| FoundingPlan {
+        needs_all_voters: !founding::is_permitted(&loaded.node),
+        ..FoundingPlan::of(&loaded.spec)
+    });
     if let Some(advice) = founding::advice_for_empty_host(&loaded.node) {
         tracing::info!("{advice}");
     }

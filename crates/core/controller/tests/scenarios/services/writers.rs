@@ -162,7 +162,7 @@ fn with_two_writers_at_sbg() -> Cluster {
         spec.tcp_routes[0].upstreams.reverse();
         let mut server = spec.upstreams.last().unwrap().clone();
         server.name = "queue-sbg".parse().unwrap();
-        server.address = "sbg:5672".to_owned();
+        "sbg:5672".clone_into(&mut server.address);
 
         spec.floating_ips[0].ports.push(5672);
         spec.tcp_routes.push(TcpRouteSpec {

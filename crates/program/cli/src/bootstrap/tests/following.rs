@@ -26,7 +26,7 @@ fn only_the_folders_own_generation_ends_the_founding() {
 }
 
 #[test]
-fn a_host_that_has_joined_founds_again_only_after_a_restore() {
+fn a_hosts_record_of_joining_lasts_until_a_restore() {
     let (_home, folder, _) = initial();
     assert!(founding::is_permitted(&host(&folder).node));
 

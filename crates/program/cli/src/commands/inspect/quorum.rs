@@ -99,7 +99,8 @@ impl NodeSurvey {
             lines.push(
                 "  to do      no node that answers has joined a cluster: start a majority of \
                  the voters; a new cluster needs `bootstrap = true` in the node.toml of one of \
-                 them"
+                 them; if the cluster has run before, start a host with data and run `twinsite \
+                 members replace`, or run `twinsite restore` if all data is lost"
                     .to_owned(),
             );
         } else if has_remedy && !self.has_quorum() && !missing.is_empty() {
