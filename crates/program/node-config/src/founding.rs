@@ -18,6 +18,15 @@ pub fn is_permitted(config: &NodeConfig) -> bool {
     config.bootstrap && !record_path(config).is_ok_and(|path| path.exists())
 }
 
+/// Creates the directory of the record at a founder's start. It shows commands that a node runs
+/// from these files, even before that node has joined.
+pub fn prepare(config: &NodeConfig) {
+    if config.bootstrap {
+        // `record` reports a failure.
+        fs::create_dir_all(config.file.with_file_name(DIRECTORY)).ok();
+    }
+}
+
 /// Records that this node has joined the cluster.
 pub fn record(config: &NodeConfig) -> io::Result<()> {
     if !is_permitted(config) {

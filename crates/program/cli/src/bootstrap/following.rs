@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 use twinsite_model::{ClusterSpec, Generation, NodeName};
 use twinsite_node_config::config::{read_cluster_text, read_stored_cluster};
-use twinsite_node_config::exclusions_file;
+use twinsite_node_config::{exclusions_file, founding};
 
 impl ClusterFolder {
     /// Ends the permission to found, because a cluster of this generation runs. Returns `false` if
@@ -18,7 +18,10 @@ impl ClusterFolder {
         }
 
         for name in self.host_names() {
-            self.join_only(&name)?;
+            // A node that runs from this folder has its own record, which also limits any copy.
+            if !self.host(&name).join(founding::DIRECTORY).exists() {
+                self.join_only(&name)?;
+            }
         }
         Ok(true)
     }
@@ -71,7 +74,7 @@ impl ClusterFolder {
     }
 
     /// Returns the names of all hosts with files, also those of removed nodes.
-    fn host_names(&self) -> Vec<NodeName> {
+    pub(super) fn host_names(&self) -> Vec<NodeName> {
         let entries = fs::read_dir(self.root.join("hosts")).into_iter();
         entries
             .flatten()

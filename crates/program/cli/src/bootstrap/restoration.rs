@@ -61,7 +61,12 @@ impl ClusterFolder {
         }
 
         self.record_checksum(&path)?;
-        self.end_founding(generation).map(drop)
+        if self.record_generation(generation)? {
+            for name in self.host_names() {
+                self.join_only(&name)?;
+            }
+        }
+        Ok(())
     }
 
     /// Records the generation of the running cluster. Returns `false` if a restore has used a later

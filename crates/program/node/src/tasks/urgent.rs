@@ -120,6 +120,8 @@ pub(super) async fn prepare_consensus(
     );
     options.membership = credentials.membership().clone();
     options.bias = bias(loaded);
+
+    founding::prepare(&loaded.node);
     options.founding = loaded.node.bootstrap.then(|| FoundingPlan {
         needs_all_voters: !founding::is_permitted(&loaded.node),
         ..FoundingPlan::of(&loaded.spec)

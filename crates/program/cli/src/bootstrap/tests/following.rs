@@ -62,3 +62,15 @@ fn an_edit_that_is_not_applied_stays() {
         assert_eq!(read(&folder.spec_file()).unwrap(), edited);
     }
 }
+
+#[test]
+fn only_a_backup_edits_the_file_of_a_node_that_runs_from_the_folder() {
+    let (_home, folder, _) = initial();
+    founding::record(&host(&folder).node).unwrap();
+
+    folder.end_founding(Generation(1)).unwrap();
+    assert!(host(&folder).node.bootstrap);
+
+    folder.save_backup(SPEC, Generation(1)).unwrap();
+    assert!(!host(&folder).node.bootstrap);
+}
