@@ -31,8 +31,8 @@ exec "${0##*/}" -F /dev/null -i key -o IdentitiesOnly=yes -o UserKnownHostsFile=
 const PREPARE_HOST: &str = "set -e
 useradd --create-home --password '*' admin
 echo 'admin ALL=NOPASSWD: ALL' > /etc/sudoers.d/admin
-install -D --mode=644 /mnt/key.pub /root/.ssh/authorized_keys
-install -D --mode=644 /mnt/key.pub /home/admin/.ssh/authorized_keys
+install -D --mode=644 /mnt/key.pub ~root/.ssh/authorized_keys
+install -D --mode=644 /mnt/key.pub ~admin/.ssh/authorized_keys
 echo \"127.0.1.1 $(hostname)\" >> /etc/hosts
 echo 'deb [trusted=yes] file:/srv/packages ./' > /etc/apt/sources.list
 cat /mnt/pebble.pem >> /etc/ssl/certs/ca-certificates.crt";

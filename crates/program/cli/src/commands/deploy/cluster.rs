@@ -105,7 +105,7 @@ impl<'a> Cluster<'a> {
         Ok(Some(state))
     }
 
-    /// Waits until `obstacle` finds nothing. The error is the last obstacle.
+    /// Waits until `obstacle` returns `None`. The error is the last obstacle.
     pub(super) fn wait(
         &self,
         obstacle: impl Fn(&Snapshot) -> Option<String>,

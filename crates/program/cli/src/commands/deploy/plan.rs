@@ -59,7 +59,7 @@ impl Activation {
 
 pub(super) struct FileChange {
     pub(super) file: WantedFile,
-    /// Whether the host's version may be somebody's work, of which the host keeps a copy.
+    /// Whether the file was changed on the host. The host then keeps a copy.
     pub(super) is_overwrite: bool,
 }
 
