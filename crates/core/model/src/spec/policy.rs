@@ -13,9 +13,9 @@ pub struct PolicySpec {
     pub observe_only: bool,
     /// Minimum number of healthy upstreams at the target's site for a move.
     pub healthy_upstreams_min: u32,
-    /// The breaker's limit. After this many automatic failovers in the window, an address no longer leaves a
-    /// live owner automatically. A lost owner is always replaced, unless the value is 0: then all failovers
-    /// are manual.
+    /// The breaker's limit. After this many automatic failovers within `failover_window`, an
+    /// address stays with an owner that still serves clients on every port and route. An owner that
+    /// is lost, or that runs but serves nobody, is still replaced. 0 makes all failovers manual.
     pub failovers_max: u32,
     /// The breaker's window.
     pub failover_window: HumanDuration,
