@@ -31,7 +31,11 @@ pub struct QueryArguments {
 #[command(after_help = "Examples:
   twinsite status
   twinsite status --json | jq .floating_ips
-  twinsite status --watch")]
+  twinsite status --watch
+
+Start here in an outage. The first line says whether clients are served. Each problem follows
+with its remedy. The owner is the node that answers for a floating IP. `twinsite explain` gives
+the reasons for the cluster's decisions.")]
 pub struct StatusArguments {
     /// Connection options
     #[command(flatten)]
@@ -39,7 +43,7 @@ pub struct StatusArguments {
     /// Print the status again whenever it changes
     #[arg(long)]
     pub watch: bool,
-    /// Show the contacted node's own view, even if it is stale
+    /// Show the state that the contacted node has stored; this needs no quorum, but may be outdated
     #[arg(long)]
     pub local: bool,
 }
@@ -53,7 +57,7 @@ pub struct WatchArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Start after this revision instead of now
+    /// Also print the past changes after this revision, the number after `r` in each line
     #[arg(long, value_name = "REVISION")]
     pub since: Option<u64>,
 }
@@ -62,7 +66,10 @@ pub struct WatchArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite explain
-  twinsite explain --ip public --json")]
+  twinsite explain --ip public --json
+
+The owner is the node that answers for a floating IP. The output also ranks the nodes that could
+take over, and says why the other nodes could not.")]
 pub struct ExplainArguments {
     /// Connection options
     #[command(flatten)]
@@ -78,16 +85,16 @@ pub struct MoveArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Floating IP to move [default: the only one]
+    /// Name of the floating IP to move; needed if the cluster has several
     #[arg(long, value_name = "NAME")]
     pub ip: Option<FloatingIpName>,
-    /// Site or node to move it to [default: the best candidate]
+    /// Site or node that gets the floating IP [default: the node that the cluster ranks first]
     #[arg(long, value_name = "SITE|NODE")]
     pub to: Option<String>,
     /// Print the steps, safety rules and expected outage without moving the address
     #[arg(long)]
     pub plan: bool,
-    /// Override the named safety rule; can be repeated
+    /// Move even if this safety rule forbids the move; --plan lists the rules. Can be repeated
     #[arg(long = "override", value_name = "RULE")]
     pub overrides: Vec<String>,
     /// Return as soon as the move has started
@@ -100,15 +107,15 @@ pub struct MoveArguments {
 pub struct SwitchoverArguments {
     #[command(flatten)]
     pub common: MoveArguments,
-    /// Make the present clients reconnect too, instead of keeping their connections at the former
-    /// host
+    /// Close the open connections, so that their clients reconnect to the new owner
     #[arg(long)]
     pub close: bool,
-    /// Empty the other sites for maintenance: move their clients, every address and the primary
-    /// Redis, and close their fixed entrances
+    /// Empty all other sites for maintenance: move their clients, every floating IP and the primary
+    /// Redis, and close their fixed entrances (public addresses that cannot move)
     #[arg(long, requires = "to", conflicts_with_all = ["ip", "plan", "no_wait"])]
     pub empty: bool,
-    /// With --empty: time to wait for meetings and for the clients of a closing entrance
+    /// With --empty: how long meetings, and the clients of a fixed entrance, may stay before they
+    /// must reconnect
     #[arg(
         long,
         value_name = "DURATION",
@@ -133,10 +140,10 @@ pub struct AbortArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Floating IP whose move to abort [default: the only one]
+    /// Name of the floating IP that is moving; needed if the cluster has several
     #[arg(long, value_name = "NAME")]
     pub ip: Option<FloatingIpName>,
-    /// Reason to record in the journal
+    /// Reason that the cluster records with this action
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -163,14 +170,15 @@ pub struct ReloadArguments {
 /// `check`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite check meet/cluster.toml                 either kind of file, on any machine
-  twinsite check --config node.toml                a node's files, and the host that this runs on
+  twinsite check meet/cluster.toml                 a cluster.toml or node.toml, on any machine
+  twinsite check --config node.toml                a node's files and this host
   twinsite check --config node.toml --network      once the other nodes are running
   twinsite check --all                             from any machine, for the hosts of a running cluster
-  twinsite check --timing                          the profiles that a running cluster can bear
+  twinsite check --timing                          the timing profiles that a running cluster supports
   twinsite check --timing --profile region")]
 pub struct CheckArguments {
-    /// A cluster.toml or a node.toml, whose content is checked without a host or a cluster
+    /// A cluster.toml or node.toml to check; this needs neither the node's host nor a running
+    /// cluster
     #[arg(value_name = "FILE", conflicts_with_all = ["config", "all"])]
     pub file: Option<PathBuf>,
     /// Node configuration file to check, together with this host
@@ -180,8 +188,8 @@ pub struct CheckArguments {
     /// session store
     #[arg(long, requires = "config")]
     pub network: bool,
-    /// Print every timing inequality with its values, and the profiles that the cluster's
-    /// measurements allow
+    /// Print the rules that the timing values must satisfy, and which timing profiles the running
+    /// cluster supports
     #[arg(long)]
     pub timing: bool,
     /// Timing profile to check when --config is not given: lan, region or wan
@@ -202,8 +210,11 @@ pub struct CheckArguments {
   twinsite recover --config node.toml --lost gra-1 --lost gra-2 --lost wit-1 \\
     --attest-power-off gra-1,gra-2,wit-1
 
-Stop the node first. It becomes the only member, in a new generation. Nodes of an older generation are
-rejected until they rejoin under a new id. Changes that only the lost nodes acknowledged are lost.")]
+If you can bring the missing nodes back, do that instead. Otherwise switch the lost hosts off,
+stop twinsite-node on one surviving host, run this command there, and start twinsite-node again.
+
+The survivor becomes the only member, and rejects all other nodes until you replace them with
+`twinsite members replace`. Changes that only the lost nodes had stored are lost.")]
 pub struct RecoverArguments {
     /// Configuration file of the surviving node
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
@@ -211,8 +222,8 @@ pub struct RecoverArguments {
     /// Name of a lost voter; repeat for every voter except the survivor
     #[arg(long, value_name = "NODE", required = true)]
     pub lost: Vec<String>,
-    /// Confirm that the lost nodes are powered off, which skips the safety wait; list every lost
-    /// node again
+    /// Confirm that the lost nodes are powered off, so that the survivor need not wait for their
+    /// leases to expire; list every lost node again
     #[arg(long, value_name = "NODE,NODE", value_delimiter = ',')]
     pub attest_power_off: Vec<String>,
     /// Print JSON
@@ -246,7 +257,7 @@ pub struct DemoArguments {
     /// Use this Redis instead of starting one
     #[arg(long, value_name = "URL", conflicts_with = "embedded")]
     pub redis: Option<String>,
-    /// Keep session placement in the replicated state, without Redis
+    /// Let the nodes themselves store which instance hosts each room, without Redis
     #[arg(long)]
     pub embedded: bool,
     /// Give every host a network namespace and put the floating IP on a real interface (needs root)

@@ -55,11 +55,13 @@ use wanted::WantedHost;
   twinsite deploy --plan                             list the differences, and change nothing
   twinsite deploy                                    after editing files in meet/hosts
 
-It runs `ssh` with each node's peer address, so ~/.ssh/config applies. The user must be root, or have
-sudo without a password. It checks all hosts before it changes one, and updates running nodes one at a time.")]
+The command runs `ssh` with the IP address of each node's `peer` in cluster.toml, so
+~/.ssh/config applies. The user must be root, or have sudo without a password. The command checks
+all hosts before it changes any host, and updates running nodes one at a time. To change the
+cluster.toml of a running cluster, use `twinsite apply`.")]
 pub struct DeployArguments {
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
-    /// directory [default: meet]
+    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
+    /// cluster folder in the current directory]
     #[arg(
         long,
         value_name = "FOLDER",
@@ -67,10 +69,11 @@ pub struct DeployArguments {
         hide_default_value = true
     )]
     pub folder: PathBuf,
-    /// Debian package to install; repeat for each architecture [default: keep the installed one]
+    /// Debian package to install; repeat for each architecture [default: keep the installed
+    /// package]
     #[arg(long = "package", value_name = "FILE")]
     pub packages: Vec<PathBuf>,
-    /// User to log in as [default: the choice of ssh]
+    /// User to log in as [default: the user that your ssh configuration selects]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
     /// Check the hosts and list the steps, but change nothing

@@ -14,9 +14,10 @@ use twinsite_node_config::config::read_cluster;
   twinsite shadow cluster.toml                     until Ctrl-C, then a comparison
   twinsite shadow cluster.toml --for 7d --json > shadow.jsonl
 
-Run it where the witness will be, if possible. A host counts as up if its `peer` address responds, even with
-a refused connection. A firewall that drops packets to that port makes the host look down. The command only
-opens connections, and probes instances as a node would.")]
+If possible, run this command on the host of the future witness. A host counts as up if its
+`peer` address responds, even with a refused connection. A firewall that drops packets to that
+port makes the host look down. The command only opens connections, and probes instances as a node
+would.")]
 pub struct ShadowArguments {
     /// Specification of the planned cluster
     pub file: PathBuf,

@@ -36,17 +36,17 @@ const HELP_TEMPLATE: &str = "{about}
 {usage-heading} {usage}
 
 Every day:
-  status       Show who serves, what is wrong, and whether a failover is possible now
-  explain      Give the reasons
-  console      Show both live in a browser
-  switchover   Move a floating IP as planned, without a failed request
-  failover     Move a floating IP away from an unhealthy owner
+  status       Show which node serves, what is wrong, and whether a failover is possible now
+  explain      Explain why a node has a floating IP, and which node would take over
+  console      Show the live status in a browser
+  switchover   Move a floating IP away from a healthy node, for planned work
+  failover     Move a floating IP away from an unhealthy node
   upstream     List, drain or undrain upstreams
-  apply        Change the specification
-  events       List the recent moves
+  apply        Apply an edited cluster.toml to the running cluster
+  events       List the recent moves and outages
 
-Look closer:   top, watch, rto, support-bundle
-Steer:         pause, resume, abort, breaker, sessions, redis
+Inspect:       top, watch, rto, support-bundle
+Control:       pause, resume, abort, breaker, sessions, redis
 Configure:     spec, certificate, notify, render, adapt, schema
 Hosts:         init, deploy, check, members, invite, join, credentials
 Disasters:     backup, recover, restore
@@ -83,15 +83,17 @@ pub enum CliCommand {
     /// Run a persistent test cluster on a virtual network, to inspect and to inject faults into
     #[command(subcommand)]
     Lab(LabCommand),
-    /// Inject faults into a test cluster, or rehearse moves on the live one, and report the effect
-    /// on clients
+    /// Inject faults into a test cluster, or rehearse moves on the live cluster, and report the
+    /// effect on clients
     #[command(subcommand)]
     Drill(DrillCommand),
     /// Run the seeded fault simulation and check that no rule is broken
     Sim(SimArguments),
-    /// Create a cluster: its certificate authority, its specification and the files for each host
+    /// Create the folder of a new cluster: its certificate authority, its cluster.toml and the
+    /// files for each host
     Init(InitArguments),
-    /// Make the hosts match the cluster's folder, through SSH: package, files, Redis and firewall
+    /// Set up or update all hosts through SSH: the package, the files of the cluster folder, Redis
+    /// and the firewall
     Deploy(DeployArguments),
     /// Send one host its files over the network, using a single-use token
     Invite(InviteArguments),
@@ -111,18 +113,22 @@ pub enum CliCommand {
   twinsite node --config /etc/twinsite/node.toml
   twinsite node --config node.toml --log json")]
     Node(NodeArguments),
-    /// Replace this host's running node with this program, and close no connection
+    /// Replace this host's running node with a new process, without closing connections
     #[command(after_help = "Examples:
   systemctl reload twinsite-node          runs this command
   twinsite reload --config node.toml
 
-The node gives up its floating IPs, and starts this program in its place. Its former process stays
-until its connections have ended. If this program fails to start, the former one runs again.")]
+The node releases its floating IPs, and starts this twinsite executable as its new process. The
+old process runs until its connections have ended. If the new executable fails to start, the old
+executable runs again.")]
     Reload(ReloadArguments),
     /// Run a node's guardian, which kills the node if it hangs and reports the node's exit to the
     /// cluster
     #[command(after_help = "Examples:
-  twinsite guardian --config /etc/twinsite/node.toml      the same file as its node")]
+  twinsite guardian --config /etc/twinsite/node.toml      the same file as its node
+
+The service twinsite-guardian runs this command on every host. A node without a guardian holds no
+floating IP.")]
     Guardian(NodeArguments),
     /// Run the local Redis proxy for meeting servers; it keeps client connections open while Redis
     /// fails over
@@ -137,11 +143,11 @@ until its connections have ended. If this program fails to start, the former one
     /// Show the cluster's live overview in the terminal
     #[command(after_help = "Examples:
   twinsite top
-  twinsite top | cat      print it once")]
+  twinsite top | cat      print the overview once")]
     Top(QueryArguments),
     /// Print the cluster's changes as they happen
     Watch(WatchArguments),
-    /// List recent moves of the floating IPs, with the duration of each step
+    /// List recent outages and moves of the floating IPs, with the duration of each step
     #[command(after_help = "Examples:
   twinsite events
   twinsite events --json | jq '.[0].steps'")]
@@ -153,24 +159,33 @@ until its connections have ended. If this program fails to start, the former one
     Rto(QueryArguments),
     /// Explain why each floating IP is on its current owner, and whether it could fail over now
     Explain(ExplainArguments),
-    /// Move a floating IP from a healthy owner; drains first, so that no request fails
+    /// Move a floating IP away from a healthy owner, for planned work
     #[command(after_help = "Examples:
   twinsite switchover --to sbg --plan
   twinsite switchover --to sbg
   twinsite switchover --to sbg --close
   twinsite switchover --to gra-2 --no-wait
   twinsite switchover --to sbg --empty --within 2h
-  twinsite switchover --return")]
+  twinsite switchover --return
+
+The owner is the node that answers for the floating IP. Where possible, the old owner keeps its
+open connections until they end. Otherwise running requests get time to finish, and clients
+reconnect once. --plan shows which case applies. If the owner does not respond, use
+`twinsite failover`.")]
     Switchover(SwitchoverArguments),
     /// Move a floating IP away from an unhealthy owner
     #[command(after_help = "Examples:
   twinsite failover --plan
   twinsite failover --to sbg
-  twinsite failover --to sbg-2 --override target-reaches-store")]
+  twinsite failover --to sbg-2 --override target-reaches-store
+
+The owner is the node that answers for the floating IP. A failover does not wait for the owner's
+requests to finish, and also works when the owner does not respond. For planned work, use
+`twinsite switchover`.")]
     Failover(MoveArguments),
     /// Abort a move before the address itself has moved
     Abort(AbortArguments),
-    /// Reset the breaker that stops automatic moves after too many of them
+    /// Reset the breaker, which limits automatic failovers to prevent flapping
     #[command(subcommand)]
     Breaker(BreakerCommand),
     /// Show or change the primary of the managed Redis
@@ -181,9 +196,10 @@ until its connections have ended. If this program fails to start, the former one
     Adapt(AdaptArguments),
     /// Observe your current setup read-only and report how a twinsite cluster would have acted
     Shadow(ShadowArguments),
-    /// Apply a specification file to the cluster and show the changes
+    /// Apply an edited cluster.toml to the running cluster, and show the changes
     Apply(ApplyArguments),
-    /// Show the current specification or its history, or roll it back
+    /// Show the specification (the cluster.toml that is in force), list its versions, or roll it
+    /// back
     #[command(subcommand)]
     Spec(SpecCommand),
     /// Pause automatic moves, including failovers, for a limited time
@@ -199,7 +215,9 @@ until its connections have ended. If this program fails to start, the former one
     #[command(after_help = "Examples:
   twinsite sessions
   twinsite sessions --json | jq .nodes
-  twinsite sessions move --to sbg --within 2h")]
+  twinsite sessions move --to sbg --within 2h
+
+A room is one meeting. An instance is a meeting server behind the proxy.")]
     Sessions(SessionsArguments),
     /// List, add, remove or replace members, or transfer the leadership
     #[command(subcommand)]
@@ -218,7 +236,7 @@ until its connections have ended. If this program fails to start, the former one
         after_help = "For the HTTPS certificates that clients get, see `twinsite certificate`."
     )]
     Certificates(CertificatesCommand),
-    /// Check a host before its node starts, or all hosts of a running cluster
+    /// Check a configuration file, this host, or all hosts of a running cluster
     Check(CheckArguments),
     /// Send a test notification
     #[command(subcommand)]
@@ -226,8 +244,7 @@ until its connections have ended. If this program fails to start, the former one
     /// Write a support bundle (state, logs, reports; no secrets)
     #[command(name = "support-bundle", alias = "bundle")]
     Bundle(BundleArguments),
-    /// Force recovery after a permanent loss of quorum; run it on one stopped survivor and name the
-    /// lost nodes
+    /// Continue with one surviving node after the majority of the voting nodes is lost permanently
     Recover(RecoverArguments),
     /// Generate configuration for meeting servers, firewalls, systemd or Prometheus
     #[command(subcommand)]

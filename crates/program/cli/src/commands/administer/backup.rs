@@ -17,14 +17,16 @@ use twinsite_model::PersonName;
 #[command(after_help = "Examples:
   twinsite backup --folder meet                      after each change of the specification, or every night
 
-Saves the cluster's specification, withdrawn certificates and removed nodes in the folder. It fails unless a trial
-of `twinsite restore` succeeds. Keep a copy of the folder away from the hosts; it includes the CA key.")]
+The command saves the cluster.toml that is in force, the revoked certificates and the removed
+nodes in the folder. It then tests `twinsite restore` on a temporary copy, and fails if the test
+fails. Keep a copy of the folder away from the hosts. Protect the copy, because the folder
+contains the CA key.")]
 pub struct BackupArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
-    /// directory [default: meet]
+    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
+    /// cluster folder in the current directory]
     #[arg(
         long,
         value_name = "FOLDER",
@@ -39,12 +41,13 @@ pub struct BackupArguments {
 #[command(after_help = "Examples:
   twinsite restore --folder meet                     then run `twinsite deploy`
 
-Use this only if all hosts have lost their data. If one still has it, `twinsite recover` on that host loses
-less. The new cluster starts in the next generation, so that Redis and the meeting instances accept it as
-newer.")]
+Use this command only if all hosts have lost their data. If a host still has its data,
+`twinsite recover` on that host loses fewer changes. The restored cluster gets the next
+generation number, so that Redis and the meeting instances accept it as newer than the lost
+cluster.")]
 pub struct RestoreArguments {
-    /// Cluster folder as saved by the last `twinsite backup`; without `meet`, the only one in the
-    /// current directory [default: meet]
+    /// Cluster folder as the last `twinsite backup` left it [default: ./meet if it exists, else the
+    /// only cluster folder in the current directory]
     #[arg(
         long,
         value_name = "FOLDER",
@@ -52,8 +55,8 @@ pub struct RestoreArguments {
         hide_default_value = true
     )]
     pub folder: PathBuf,
-    /// The cluster's last generation, if `twinsite recover` ran after the last backup [default:
-    /// that of the backup]
+    /// Generation that `twinsite recover` printed, if you ran `recover` after the last backup
+    /// [default: the generation in the backup]
     #[arg(long, value_name = "NUMBER")]
     pub last_generation: Option<u64>,
 }

@@ -47,8 +47,9 @@ const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
     --instance a=10.1.0.1:5432 --instance b=10.1.0.2:5432 --floating-ip 10.1.0.10 --interface eth0
   twinsite init --spec meet/cluster.toml             after editing the file
 
-Run it on the operator's machine, and protect the folder: its CA key can grant cluster membership. Running
-it again updates the hosts' folders to match the specification, and keeps all keys and every node.toml.")]
+Run this command on your own machine, and then run `twinsite deploy`. Protect the folder, because
+its CA key can admit any node or user to the cluster. If you run `init` again, it updates each
+host's files in the folder to match cluster.toml. All keys and every node.toml are kept.")]
 pub struct InitArguments {
     /// Name of the cluster
     #[arg(long, default_value = "meet", value_name = "NAME")]
@@ -63,7 +64,7 @@ pub struct InitArguments {
     /// Witness at a third location; it votes but serves no traffic
     #[arg(long, value_name = "SITE=IP")]
     pub witness: Option<SiteValues<IpAddr>>,
-    /// Instances of the service at a site; repeat for each site
+    /// Servers of your service (upstreams) at a site; repeat for each site
     #[arg(long = "instance", value_name = "SITE=IP:PORT,...")]
     pub instances: Vec<SiteValues<SocketAddr>>,
     /// Public address that a site's instances announce for media; repeat for each site
@@ -72,12 +73,12 @@ pub struct InitArguments {
     /// Floating IP that clients connect to
     #[arg(long, value_name = "IP")]
     pub floating_ip: Option<IpAddr>,
-    /// Second entrance at the second site, best the IPv6 address of its first host; clients use it
-    /// while the floating IP moves
+    /// Second public address of the service, which clients use while the floating IP moves;
+    /// preferably the IPv6 address of the second site's first host
     #[arg(long, value_name = "IP", requires = "floating_ip")]
     pub second_address: Option<IpAddr>,
-    /// Method that moves the floating IP: the owner itself on a shared network, or a provider that
-    /// routes it
+    /// How the floating IP moves: `netlink` adds the address to an interface, as keepalived does;
+    /// the other methods ask a hosting provider to route the address
     #[arg(long, value_enum, default_value_t = ProviderArgument::Netlink, requires = "floating_ip")]
     pub provider: ProviderArgument,
     /// Network interface for the floating IP [default with a routing provider: lo]
@@ -107,7 +108,7 @@ pub struct InitArguments {
     /// Encrypt's test authority
     #[arg(long, value_name = "URL", requires = "https")]
     pub acme_directory: Option<String>,
-    /// Service that the routes and probes are written for
+    /// Kind of service, which determines the generated routes and health checks
     #[arg(
         long,
         value_enum,
@@ -115,7 +116,7 @@ pub struct InitArguments {
         requires_ifs = [("edumeet-3", "instances"), ("edumeet-4", "instances"), ("web", "instances")]
     )]
     pub service: ServiceKind,
-    /// Redis that stores room placement [default: the cluster's replicated state]
+    /// Redis that stores which instance hosts each room [default: the nodes store this themselves]
     #[arg(long, value_name = "URL")]
     pub redis: Option<String>,
     /// Let the cluster run a Redis for logins, with a server at each site and a generated password
@@ -124,17 +125,18 @@ pub struct InitArguments {
     /// File with the URL of a webhook that gets the notifications, such as that of a chat
     #[arg(long, value_name = "FILE")]
     pub webhook_file: Option<PathBuf>,
-    /// Timing profile, by the distance between the sites
+    /// Timing profile, which sets how soon a silent host is replaced; a shorter time needs a faster
+    /// network
     #[arg(long, value_enum, default_value_t = ProfileArgument::Wan)]
     pub profile: ProfileArgument,
-    /// Use an existing specification instead of the options above
+    /// Use an existing cluster.toml instead of the options above
     #[arg(
         long,
         value_name = "FILE",
         conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service", "second_address", "turn"]
     )]
     pub spec: Option<PathBuf>,
-    /// Your name, as recorded in the journal
+    /// Your name in the first admin certificate; the cluster records it with your actions
     #[arg(long, default_value = "admin", value_name = "NAME")]
     pub me: PersonName,
     /// Cluster folder to write [default: the cluster's name, or the folder of --spec]
@@ -167,8 +169,8 @@ pub struct InviteArguments {
     /// Node to invite, as named in `cluster.toml`
     #[arg(value_name = "NODE")]
     pub node: NodeName,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
-    /// directory [default: meet]
+    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
+    /// cluster folder in the current directory]
     #[arg(
         long,
         value_name = "FOLDER",

@@ -17,7 +17,7 @@ pub enum CertificatesCommand {
     Issue(CertifyArguments),
     /// Renew the certificates of all nodes and users; running nodes load theirs without a restart
     Renew(RenewArguments),
-    /// Revoke one certificate, or all of a holder, so that every node rejects them
+    /// Revoke one certificate, or all certificates of a user or node
     Withdraw(WithdrawArguments),
     /// Load newly copied certificate files into this host's running node
     Install(InstallArguments),
@@ -41,9 +41,9 @@ pub struct CertificateListArguments {
   twinsite credentials renew --folder meet          all nodes and users
   twinsite credentials renew gra-1 ada --folder meet
 
-Run it on the machine with the cluster folder; the CA key never leaves it. `twinsite status` warns 60 days
-before the first certificate expires. The old certificates stay valid until they expire. A withdrawn person
-gets none.")]
+Run this command on the machine with the cluster folder. The CA key never leaves that machine.
+`twinsite status` warns 60 days before the first certificate expires. The old certificates stay
+valid until they expire. A user whose newest certificate was revoked gets no new certificate.")]
 pub struct RenewArguments {
     /// Connection options [default: an admin certificate from the folder]
     #[command(flatten)]
@@ -51,8 +51,8 @@ pub struct RenewArguments {
     /// Renew only the certificates of these nodes and users
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
-    /// directory [default: meet]
+    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
+    /// cluster folder in the current directory]
     #[arg(
         long,
         value_name = "FOLDER",
@@ -75,14 +75,15 @@ pub struct WithdrawArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Name of a user or node, for all its certificates; or one serial number, in hexadecimal
+    /// Name of the user or node whose certificates to revoke, or the hexadecimal serial number of
+    /// one certificate
     #[arg(value_name = "NAME|SERIAL")]
     pub target: String,
     /// Cluster folder that issued the certificates [default: the folder that contains your
     /// certificate, or else `meet`]
     #[arg(long, value_name = "FOLDER")]
     pub folder: Option<PathBuf>,
-    /// Reason to record in the journal
+    /// Reason that the cluster records with this action
     #[arg(long, default_value = "")]
     pub reason: String,
     /// Withdraw an unknown serial number, or a certificate that a node is using; that node is then
@@ -112,14 +113,14 @@ pub struct InstallArguments {
 
 Give the printed folder to the user, who passes `--client FOLDER/client.toml` to every command.")]
 pub struct CertifyArguments {
-    /// Name of the user or program, as recorded in the journal
+    /// Name of the user or program; the cluster records this name with their actions
     #[arg(value_name = "NAME")]
     pub name: PersonName,
     /// Role that sets the certificate's permissions
     #[arg(long, value_name = "viewer|operator|admin")]
     pub role: Role,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
-    /// directory [default: meet]
+    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
+    /// cluster folder in the current directory]
     #[arg(
         long,
         value_name = "FOLDER",

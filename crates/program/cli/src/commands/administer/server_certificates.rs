@@ -47,7 +47,7 @@ pub struct RenewalArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// One host name of each certificate [default: all certificates]
+    /// Host names whose certificates to renew [default: all certificates]
     #[arg(value_name = "HOST")]
     pub hosts: Vec<String>,
     /// Return as soon as the cluster has accepted the request

@@ -10,7 +10,10 @@ use twinsite_model::spec::HumanDuration;
 #[command(after_help = "Examples:
   twinsite apply cluster.toml --dry-run
   twinsite apply cluster.toml --trial 1m
-  twinsite apply cluster.toml --trial 2m --confirm")]
+  twinsite apply cluster.toml --trial 2m --confirm
+
+The nodes share one copy of cluster.toml, the specification. This command replaces the
+specification on all nodes. `twinsite spec rollback` undoes the change.")]
 pub struct ApplyArguments {
     /// Connection options
     #[command(flatten)]
@@ -25,10 +28,11 @@ pub struct ApplyArguments {
     /// without a working upstream
     #[arg(long, short)]
     pub yes: bool,
-    /// Apply it even if no node could then serve a floating IP
+    /// Apply the specification even if no node could then serve a floating IP
     #[arg(long)]
     pub force: bool,
-    /// Let the cluster undo the change if it makes the service fail within this time, such as `1m`
+    /// Put the change on trial for this time, such as `1m`: the cluster undoes the change if the
+    /// change makes the service fail
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub trial: Option<HumanDuration>,
     /// Also undo the change at the end of the trial, unless you confirm it at the prompt or with
@@ -60,7 +64,10 @@ pub enum SpecCommand {
     Rollback(RollbackArguments),
     /// Keep a change that is on trial, and end the trial
     #[command(after_help = "Examples:
-  twinsite spec confirm 1234")]
+  twinsite spec confirm 1234
+
+`twinsite apply --trial` begins a trial. If you gave --confirm there, the cluster undoes the
+change at the end of the trial unless you confirm the change.")]
     Confirm(ConfirmArguments),
 }
 
@@ -107,7 +114,7 @@ pub struct RollbackArguments {
     /// specification]
     #[arg(long, value_name = "REVISION")]
     pub revision: Option<u64>,
-    /// Apply it even if no node could then serve a floating IP
+    /// Apply the specification even if no node could then serve a floating IP
     #[arg(long)]
     pub force: bool,
     /// Only show the changes

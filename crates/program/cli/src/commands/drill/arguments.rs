@@ -113,7 +113,7 @@ pub struct ClusterArguments {
     /// Timing profile [default: the scenario's, or lan; wan beside a demo on a small machine]
     #[arg(long, value_enum)]
     pub profile: Option<ProfileArgument>,
-    /// Keep session placement in the replicated state, without Redis
+    /// Let the nodes themselves store which instance hosts each room, without Redis
     #[arg(long)]
     pub embedded: bool,
     /// Use this Redis instead of starting one; the drill then runs on loopback addresses
@@ -153,16 +153,18 @@ pub struct OutcomeArguments {
   twinsite drill run switchover-and-back --live
   twinsite drill run my-drill.toml --live --on wit-1
 
-Starts a test cluster with clients, runs the scenario and its cleanup steps, and stops the cluster. One
-Ctrl-C, or `twinsite drill abort`, skips to the cleanup steps and reports. A second Ctrl-C exits
-immediately.
+The drill starts a test cluster with clients, runs the scenario and its cleanup steps, and stops
+the cluster. After one Ctrl-C, or `twinsite drill abort`, the drill skips to the cleanup steps
+and writes its report. A second Ctrl-C exits immediately.
 
-With --live, the drill injects no faults and only runs planned moves on the live cluster. It checks its
-guards first, aborts when a limit is exceeded, and always runs its cleanup steps. It runs on a node, so
-Ctrl-C only stops the display; use `drill abort --live` to stop the drill.
+With --live, the drill injects no faults and only runs planned moves on the live cluster. A live
+drill checks its preconditions (guards) first, aborts when a limit is exceeded, and then runs its
+cleanup steps. A live drill runs on a node, so Ctrl-C only stops the display. Use
+`twinsite drill abort --live` to stop the drill.
 
-Exit codes: 0 all checks passed; 1 a check failed, or the drill was aborted; 2 invalid usage or file; 5 a
-time limit was missed while this machine stalled (verdict `disturbed`): run it again.")]
+Exit codes: 0 all checks passed; 1 a check failed, or the drill was aborted; 2 invalid usage or
+file; 5 a time limit was missed while this machine stalled (verdict `disturbed`), so run the
+drill again.")]
 pub struct RunArguments {
     /// Name of a built-in scenario, or a .toml file
     #[arg(value_name = "NAME|FILE")]
@@ -195,14 +197,14 @@ pub struct LiveRunArguments {
     /// /etc/twinsite/client.toml, then the running demo's]
     #[arg(long, env = "TWINSITE_CLIENT", value_name = "FILE")]
     pub client: Option<PathBuf>,
-    /// Print the steps and any guards that block them, without running the drill
+    /// Print the steps and any unmet preconditions (guards), without running the drill
     #[arg(long, requires = "live")]
     pub plan: bool,
-    /// Floating IP to move [default: the only one]
+    /// Name of the floating IP to move; needed if the cluster has several
     #[arg(long, value_name = "NAME", requires = "live")]
     pub ip: Option<FloatingIpName>,
-    /// Node that runs and measures the drill [default: the witness for a routed address, else the
-    /// first that responds]
+    /// Node that runs and measures the drill [default: the witness if a provider routes the
+    /// address, else the first node that responds]
     #[arg(long, value_name = "NODE", requires = "live")]
     pub on: Option<String>,
 }

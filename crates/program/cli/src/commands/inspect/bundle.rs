@@ -36,8 +36,8 @@ const LOG_LINES: &str = "20000";
   twinsite support-bundle                          writes ./meet-gra-1-1766088000.tar.gz
   twinsite support-bundle --config node.toml --out /tmp
 
-Run it as root on each affected host. Review the bundle before you send it, because it names hosts and
-addresses.")]
+Run this command as root on each affected host. Review the bundle before you send it, because the
+bundle names hosts and addresses.")]
 pub struct BundleArguments {
     /// Node configuration file
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]

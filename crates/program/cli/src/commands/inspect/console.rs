@@ -20,12 +20,13 @@ use twinsite_console::ConsoleServer;
   twinsite console
   twinsite console --port 7104 --no-open      on a server; connect with ssh -L 7104:127.0.0.1:7104
 
-The printed address contains a secret. Its holder has the rights of your certificate until the command ends.")]
+The printed URL contains a secret. Anyone who can open that URL has the rights of your
+certificate until the command ends.")]
 pub struct ConsoleArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Port on 127.0.0.1 [default: a free one]
+    /// Port to listen on at 127.0.0.1 [default: any free port]
     #[arg(long)]
     pub port: Option<u16>,
     /// Only print the address; do not start a browser

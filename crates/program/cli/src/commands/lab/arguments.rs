@@ -54,7 +54,7 @@ The exit code is 4 if there is no lab, or if its supervisor process has exited."
 /// Selects a lab.
 #[derive(Debug, Args)]
 pub struct LabQueryArguments {
-    /// Name of the lab [default: the only one]
+    /// Name of the lab; needed if this machine has several labs
     #[arg(long, value_name = "NAME")]
     pub name: Option<LabName>,
     /// Print JSON
@@ -100,14 +100,14 @@ pub struct UpArguments {
         value_parser = clap::value_parser!(u8).range(1..=8)
     )]
     pub instances_per_site: u8,
-    /// Media address of the meeting instances; only with `site` does a switchover close no
-    /// WebSocket
+    /// Address that the meeting instances announce for media; a switchover keeps WebSockets open
+    /// only with `site`
     #[arg(long, value_enum, default_value_t = AnnounceArgument::Floating)]
     pub announce: AnnounceArgument,
     /// Use IPv6 instead of IPv4
     #[arg(long)]
     pub ipv6: bool,
-    /// Keep session placement in the replicated state, without Redis
+    /// Let the nodes themselves store which instance hosts each room, without Redis
     #[arg(long, conflicts_with = "redis")]
     pub embedded: bool,
     /// Require Redis, and fail if it is not installed [default: use Redis if redis-server is found]
@@ -171,7 +171,7 @@ pub struct ShellArguments {
     /// Command to run on the host [default: a shell]
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
-    /// Name of the lab [default: the only one]
+    /// Name of the lab; needed if this machine has several labs
     #[arg(long, value_name = "NAME")]
     pub name: Option<LabName>,
 }
@@ -203,7 +203,7 @@ pub struct LinkArguments {
     /// Heal all links in both directions, and all hosts
     #[arg(long, requires = "heal", conflicts_with = "from")]
     pub all: bool,
-    /// Name of the lab [default: the only one]
+    /// Name of the lab; needed if this machine has several labs
     #[arg(long, value_name = "NAME")]
     pub name: Option<LabName>,
 }
@@ -261,7 +261,7 @@ pub struct CutArguments {
     /// Reconnect the host, and remove its faults
     #[arg(long)]
     pub heal: bool,
-    /// Name of the lab [default: the only one]
+    /// Name of the lab; needed if this machine has several labs
     #[arg(long, value_name = "NAME")]
     pub name: Option<LabName>,
 }
@@ -271,7 +271,7 @@ pub struct CutArguments {
 pub struct ProcessArguments {
     /// Process name, as shown by `lab status`
     pub process: String,
-    /// Name of the lab [default: the only one]
+    /// Name of the lab; needed if this machine has several labs
     #[arg(long, value_name = "NAME")]
     pub name: Option<LabName>,
 }
@@ -286,7 +286,7 @@ pub struct ProcessArguments {
 Also stops all processes in the lab's namespaces, including shells. Run it again to remove leftovers, for
 example after the lab's supervisor process was killed.")]
 pub struct DownArguments {
-    /// Name of the lab [default: the only one]
+    /// Name of the lab; needed if this machine has several labs
     #[arg(long, value_name = "NAME", conflicts_with = "all")]
     pub name: Option<LabName>,
     /// Stop every lab on this machine

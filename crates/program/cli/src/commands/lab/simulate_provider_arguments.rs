@@ -34,9 +34,9 @@ pub enum SimulateProviderCommand {
   twinsite simulate-provider ovh --config simulator.toml --time-scale 10 --seed 7
   sudo twinsite lab shell clients -- twinsite simulate-provider ovh --config simulator.toml
 
-Like OVH, it rejects a wrong signature, too much clock skew, unknown fields, illegal destinations and
-missing permissions. Moves are tasks that take 20 to 90 seconds. If a [[server]] has `via`, the simulator
-sets real kernel routes to it, which needs root.")]
+Like OVH, the simulator rejects a wrong signature, too much clock skew, unknown fields, illegal
+destinations and missing permissions. A simulated move takes 20 to 90 seconds. If a [[server]]
+has `via`, the simulator sets real kernel routes to that address, which needs root.")]
     Ovh(SimulatorArguments),
     /// Simulate the Hetzner Robot API until Ctrl-C
     #[command(after_help = "Examples:

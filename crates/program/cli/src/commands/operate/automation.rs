@@ -47,10 +47,16 @@ pub(crate) async fn breaker(command: &BreakerCommand) -> Result<Exit, CliError> 
 /// `breaker`.
 #[derive(Debug, Subcommand)]
 pub enum BreakerCommand {
-    /// Allow automatic moves again after too many of them opened the breaker
+    /// Reset the count of automatic failovers, so that the breaker blocks no move
     #[command(after_help = "Examples:
   twinsite events                                  shows the moves that opened the breaker
-  twinsite breaker reset")]
+  twinsite breaker reset
+
+The breaker opens after `policy.failovers_max` automatic failovers within
+`policy.failover_window` (by default 2 in 1h). While the breaker is open, the cluster does not
+take a floating IP from a node that still serves some clients. The cluster still replaces a node
+that is lost or serves nobody, unless `failovers_max` is 0. The breaker never blocks a manual
+move.")]
     Reset(QueryArguments),
 }
 
@@ -65,12 +71,16 @@ impl BreakerCommand {
 /// `pause`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite pause --for 30m --reason 'switch replacement at gra'")]
+  twinsite pause --for 30m --reason 'switch replacement at gra'
+
+During a pause, no node takes over from a dead host. Manual moves still work. `twinsite resume`
+ends the pause early.")]
 pub struct PauseArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Length of the pause; every pause expires automatically [default: the cluster's policy]
+    /// Length of the pause; every pause expires automatically [default: `policy.pause_default` in
+    /// cluster.toml, or 1h]
     #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
     pub duration: Option<HumanDuration>,
     /// Reason to show to other operators

@@ -11,7 +11,7 @@ use twinsite_model::{NodeName, SiteName, UpstreamName};
 /// `upstream`.
 #[derive(Debug, Subcommand)]
 pub enum UpstreamCommand {
-    /// List upstreams with the cluster's verdict and the evidence
+    /// List the upstreams with their agreed health (verdict) and the nodes' probe results
     #[command(after_help = "Examples:
   twinsite upstream list
   twinsite upstream list --json")]
@@ -44,7 +44,8 @@ pub struct DrainArguments {
     pub client: ClientArguments,
     /// Name of the upstream
     pub upstream: UpstreamName,
-    /// Time from now by which the upstream should be empty
+    /// Time from now by which a drained upstream should be empty; the cluster only records this
+    /// time, and closes no connection
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub deadline: Option<HumanDuration>,
 }
@@ -57,22 +58,26 @@ pub enum MembersCommand {
   twinsite members list
   twinsite members list --json")]
     List(QueryArguments),
-    /// Add a node; it gets its vote when it has caught up and reaches the voters
+    /// Add a node to the cluster
     Add(AddArguments),
     /// Remove a node permanently; its id cannot be reused
     #[command(after_help = "Examples:
   twinsite members remove sbg-2
 
-Refused if the remaining reachable voters would not form a quorum. At a terminal, the command asks for
-confirmation before it removes the owner of a floating IP.")]
+The command refuses if the remaining reachable nodes would not be a quorum, a majority of the
+voting nodes. At a terminal, the command asks before it removes a node that owns a floating IP or
+still keeps connections.")]
     Remove(RemoveArguments),
     /// Replace a dead host with a new machine, which gets a new id, certificate and files
     Replace(ReplaceArguments),
     /// Transfer the leadership to a node
     #[command(after_help = "Examples:
-  twinsite members lead wit-1")]
+  twinsite members lead wit-1
+
+The leader is the node that makes the cluster's decisions. This command moves no floating IP.")]
     Lead(MemberArguments),
-    /// Wait until a host carries no connection from before a move, so that it can reboot
+    /// Wait until the connections that a host kept after a move have ended, so that you can reboot
+    /// the host
     #[command(after_help = "Examples:
   twinsite switchover --to sbg && twinsite members wait gra-1
   twinsite members wait gra-1 --timeout 30m
@@ -112,8 +117,10 @@ pub struct WaitArguments {
   twinsite members add --site gra --address 10.1.0.2 --listen 10.1.0.9     the new host fetches its files
   twinsite members add node.toml     a file with one [[node]] table as in cluster.toml
 
-With --site, run it on the machine with the cluster folder. The node gets the next free id and name, and the
-kind, ports, notifications and secrets of another node of its site.")]
+With --site, run this command on the machine with the cluster folder. The new node gets the next
+free id and name. Its kind, ports, notifications and secrets are copied from another node of its
+site. The new node starts to vote when it has copied the cluster's state and reaches the other
+voting nodes.")]
 pub struct AddArguments {
     /// Connection options
     #[command(flatten)]
@@ -130,8 +137,8 @@ pub struct AddArguments {
     /// Routing provider's name for the new host
     #[arg(long, value_name = "NAME", requires = "site")]
     pub server: Option<ServerName>,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
-    /// directory [default: meet]
+    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
+    /// cluster folder in the current directory]
     #[arg(
         long,
         value_name = "FOLDER",
@@ -166,8 +173,8 @@ pub struct RemoveArguments {
   twinsite members replace gra-1 --folder meet --listen 10.1.0.9       the new host fetches its files
   twinsite members replace gra-1 --folder meet --address 10.1.0.7      the new host has another address
 
-Run it on the machine with the cluster folder. The new host needs the package and an empty
-/var/lib/twinsite. After an interruption, run the same command again to resume.")]
+Run this command on the machine with the cluster folder. The new host needs the package and an
+empty /var/lib/twinsite. After an interruption, run the same command again to resume.")]
 pub struct ReplaceArguments {
     /// Connection options [default: an admin certificate from the folder]
     #[command(flatten)]
@@ -175,8 +182,8 @@ pub struct ReplaceArguments {
     /// Node whose host is lost
     #[arg(value_name = "NODE")]
     pub node: NodeName,
-    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current
-    /// directory [default: meet]
+    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
+    /// cluster folder in the current directory]
     #[arg(
         long,
         value_name = "FOLDER",
@@ -187,7 +194,8 @@ pub struct ReplaceArguments {
     /// Address of the new host [default: the old host's address]
     #[arg(long, value_name = "IP")]
     pub address: Option<IpAddr>,
-    /// Address of the node's fixed entrance on the new host [default: unchanged]
+    /// New address of the node's fixed entrance, the public address that belongs to its host
+    /// [default: unchanged]
     #[arg(long, value_name = "IP")]
     pub second_address: Option<IpAddr>,
     /// Routing provider's name for the new host [default: unchanged]

@@ -25,8 +25,8 @@ pub enum NotifyCommand {
   twinsite notify test --all                     every running node sends through each of its targets
   twinsite notify test --config node.toml        this host sends; run it as root
 
-Without an option, it tests this host if it has a node, and otherwise all hosts. The exit code is 1 if a
-delivery fails.")]
+Without an option, the command tests this host if this host has a node. Otherwise the command
+tests all hosts. The exit code is 1 if a delivery fails.")]
     Test(NotifyArguments),
 }
 

@@ -39,8 +39,10 @@ pub enum SessionsCommand {
   twinsite sessions move --to sbg --within 2h && twinsite switchover --to sbg
   twinsite sessions move --to sbg --within 0s --over 5m
 
-No meeting is interrupted before --within has elapsed. You can interrupt the command at any time: the
-instances keep draining, the same command resumes the work, and `twinsite sessions stay` ends the drains.")]
+A drained instance keeps its rooms (meetings), but gets no new rooms. No meeting is interrupted
+before --within has elapsed. You can interrupt the command at any time, and the instances then
+keep draining. Run the same command again to resume, or run `twinsite sessions stay` to end the
+drains.")]
     Move(SessionsMoveArguments),
     /// End all drains, so that every instance accepts new rooms again
     #[command(after_help = "Examples:

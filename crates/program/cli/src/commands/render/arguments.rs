@@ -52,8 +52,8 @@ pub struct FirewallArguments {
 /// Input files and output folder.
 #[derive(Debug, Args)]
 pub struct RenderArguments {
-    /// Cluster specification [default: the one that --config names, ./cluster.toml,
-    /// /etc/twinsite/cluster.toml]
+    /// Cluster specification [default: the specification of the node in --config, then
+    /// ./cluster.toml, then /etc/twinsite/cluster.toml]
     ///
     /// On a host whose node has run, the default is the specification that the cluster has agreed
     /// on.
