@@ -132,7 +132,7 @@ groups:
         expr: max by (job) (twinsite_alarm{alarm="breaker-open"}) >= 1
         labels: { severity: warning }
         annotations:
-          summary: "Too many automatic failovers: a floating IP no longer leaves a running owner automatically"
+          summary: "Too many automatic failovers: a floating IP stays with an owner that still serves some clients"
           runbook: "docs/alarms.md#twinsitebreakeropen"
       - alert: TwinsiteNotVerified
         expr: max by (job) (twinsite_alarm{alarm="not-verified"}) >= 1

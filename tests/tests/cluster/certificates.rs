@@ -262,7 +262,7 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     let config = years.path("gra-1/node.toml").display().to_string();
     let check = years.must(&["check", "--config", &config]);
     assert!(
-        check.contains("warning: the certificate ends on"),
+        check.contains("warning: the certificate expires on"),
         "{check}"
     );
 
@@ -311,10 +311,10 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     // Without a renewal, both sides report the problem.
     years.set_clock(4_300 + 826);
     let output = years.ask(&["status"]);
-    output.assert_one_line(&["the certificate ended on", "twinsite credentials renew"]);
+    output.assert_one_line(&["the certificate expired on", "twinsite credentials renew"]);
     let output = run_command(years.command(&["check", "--config", &config]));
     assert!(
-        output.code == 1 && output.out.contains("problem: the certificate ended on"),
+        output.code == 1 && output.out.contains("problem: the certificate expired on"),
         "{output:?}"
     );
 }

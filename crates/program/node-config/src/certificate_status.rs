@@ -44,7 +44,7 @@ pub enum CertificateProblem {
     Unreadable,
     /// The certificate has expired.
     #[error(
-        "the certificate ended on {}: run `twinsite credentials renew` on the host that has the \
+        "the certificate expired on {}: run `twinsite credentials renew` on the host that has the \
          cluster's folder",
         day(*.0)
     )]
@@ -178,7 +178,7 @@ pub fn preflight_check(
         problems.push(problem.to_string());
     } else if let Some(end) = status.renewal_due(now) {
         warnings.push(format!(
-            "the certificate ends on {}: run `twinsite credentials renew` on the host that has \
+            "the certificate expires on {}: run `twinsite credentials renew` on the host that has \
              the cluster's folder",
             day(end)
         ));

@@ -86,7 +86,7 @@ pub enum Alarm {
         /// The reason that the cluster waits.
         obstacle: Obstacle,
     },
-    /// Too many automatic failovers: the address no longer leaves a live owner automatically.
+    /// Too many automatic failovers: an address stays with an owner that still serves some clients.
     BreakerOpen {
         /// Time at which the breaker closes automatically.
         until: WallTime,

@@ -257,7 +257,7 @@ fn explanation() -> v1::Explanation {
             target: 2,
             target_name: "sbg-1".into(),
             after_crash_ms: 60,
-            after_silence_ms: 540,
+            after_silence_ms: 3_100,
             after_silence_moves: 3,
             ..Default::default()
         }),

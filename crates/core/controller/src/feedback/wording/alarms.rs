@@ -25,7 +25,7 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::NoStandby { .. } => "The service stops if the present owner fails.",
         Alarm::NotServed { .. } => "Users cannot reach the service at this address.",
         Alarm::BreakerOpen { .. } => {
-            "An address stays at an unhealthy site. A dead owner is still replaced."
+            "An address stays at an unhealthy site. An owner that serves nobody is still replaced."
         }
         Alarm::NotVerified { .. } => "Users may not reach the service.",
         Alarm::Drift {
@@ -111,8 +111,8 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
         ),
         Alarm::NotServed { ip, obstacle } => not_served(ip, obstacle, name),
         Alarm::BreakerOpen { .. } => (
-            "Too many automatic failovers: addresses no longer move away from a running owner \
-             automatically"
+            "Too many automatic failovers: an address stays with an owner that still serves some \
+             clients"
                 .to_owned(),
             "Find the cause, then run `twinsite breaker reset` or wait.",
         ),

@@ -247,7 +247,7 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
         return Ok(Exit::Done);
     }
 
-    let mut table = output::table(&["SERIAL", "HOLDER", "ENDS", ""]);
+    let mut table = output::table(&["SERIAL", "HOLDER", "EXPIRES", ""]);
     for one in &listed {
         table.add_row([
             &one.serial,

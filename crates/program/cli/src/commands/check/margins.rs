@@ -176,7 +176,7 @@ impl Measurements {
 
         let verdict = match self.shortest() {
             Some(shortest) => format!(
-                "The shortest profile that it can bear is `{}`.",
+                "The shortest profile that it supports is `{}`.",
                 one_line(shortest)
             ),
             None => {

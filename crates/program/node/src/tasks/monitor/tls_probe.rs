@@ -61,7 +61,7 @@ impl TlsProbeError {
                  clock: set the clock (`timedatectl set-ntp true`)"
             ),
             Self::TheirsHasEnded => format!(
-                "the certificate of {other} had ended by {now}, according to this host's clock: \
+                "the certificate of {other} had expired by {now}, according to this host's clock: \
                  set the clock (`timedatectl set-ntp true`); if the clock is correct, renew the \
                  certificates of all nodes"
             ),
