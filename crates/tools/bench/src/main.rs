@@ -31,7 +31,7 @@ use paired::Testbed;
 use programs::{Programs, version};
 use proxies::ProxyKind;
 use report::Report;
-use results::ResultFolder;
+use results::{ResultFolder, typed_command};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -154,10 +154,7 @@ impl Comparison {
         let json = serde_json::to_string_pretty(report)
             .map_err(|error| BenchError::io("the report")(error.into()))?;
         if let (Some(folder), Some(machine)) = (&self.keep, &self.machine) {
-            let command = format!(
-                "cargo xtask bench proxy -- --rounds {} --seconds {}",
-                self.rounds, self.seconds
-            );
+            let command = typed_command();
             ResultFolder::new(Some(folder), "proxy")
                 .write(&[("json", &json), ("md", &report.summary(&command, machine))])?;
         }

@@ -10,7 +10,7 @@ use crate::accounting::{cpu_time, ended_children};
 use crate::deadline;
 use crate::error::BenchError;
 use crate::proxies::end;
-use crate::results::ResultFolder;
+use crate::results::{ResultFolder, typed_command};
 use serde::Serialize;
 use std::array::from_fn;
 use std::collections::{BTreeMap, BTreeSet};
@@ -352,8 +352,7 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     let tables = tables(&measured);
     if let Some(machine) = &comparison.machine {
         let rounds = comparison.rounds;
-        let requests = comparison.requests;
-        let command = format!("cargo xtask bench redis -- --rounds {rounds} --requests {requests}");
+        let command = typed_command();
         let text = format!(
             "Medians of {rounds} rounds on {machine}: `{command}`. Values of {SESSION_BYTES} \
              bytes. Each comparison uses results of the same round.\n\n\

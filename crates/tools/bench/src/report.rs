@@ -190,8 +190,7 @@ impl Report {
 
         format!(
             "{}\n\
-             Medians of {rounds} rounds on {machine}; by `{command}`. `--nginx`, `--haproxy` and \
-             `--caddy` name the peers' programs.\n\n\
+             Medians of {rounds} rounds on {machine}; by `{command}`.\n\n\
              {METHOD}",
             self.tables()
         )

@@ -51,3 +51,11 @@ impl ResultFolder {
         Ok(())
     }
 }
+
+/// Returns the command that started this benchmark. `cargo xtask` passes its own in a variable.
+pub(crate) fn typed_command() -> String {
+    std::env::var("TWINSITE_BENCH_COMMAND").unwrap_or_else(|_| {
+        let arguments: Vec<_> = std::env::args().skip(1).collect();
+        format!("twinsite-bench {}", arguments.join(" "))
+    })
+}

@@ -99,7 +99,8 @@ pub(crate) async fn join_room(
     tokio::time::timeout(REQUEST_TIMEOUT, upgrade(&mut stream, at, room, peer))
         .await
         .ok()?
-        .map(|()| stream)
+        .is_ok_and(|status| status == http::StatusCode::SWITCHING_PROTOCOLS)
+        .then_some(stream)
 }
 
 /// Turns a connection into a WebSocket in a room.
@@ -108,7 +109,7 @@ pub(crate) async fn upgrade(
     at: SocketAddr,
     room: &str,
     peer: usize,
-) -> Option<()> {
+) -> std::io::Result<http::StatusCode> {
     let request = format!(
         "GET /socket.io/?EIO=4&transport=websocket&roomId={room}&peerId=p{peer} HTTP/1.1\r\n\
          host: {at}\r\n\
@@ -118,11 +119,11 @@ pub(crate) async fn upgrade(
          sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
          \r\n"
     );
-    stream.write_all(request.as_bytes()).await.ok()?;
+    stream.write_all(request.as_bytes()).await?;
 
-    let mut status = [0; 12];
-    stream.read_exact(&mut status).await.ok()?;
-    (status == *b"HTTP/1.1 101").then_some(())
+    let mut start = [0; "HTTP/1.1 101".len()];
+    stream.read_exact(&mut start).await?;
+    http::StatusCode::from_bytes(&start["HTTP/1.1 ".len()..]).map_err(std::io::Error::other)
 }
 
 impl Rig {

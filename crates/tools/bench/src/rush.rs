@@ -3,19 +3,21 @@
 mod clients;
 mod haproxy;
 
+use crate::accounting::cpu_time;
 use crate::error::BenchError;
 use crate::programs::version;
-use crate::results::ResultFolder;
+use crate::results::{ResultFolder, typed_command};
 use crate::rig::{REQUEST_TIMEOUT, Rig, wait_for_leader_elsewhere, with_rig};
-use clients::{Clients, ROOM_SIZE};
+use clients::{Clients, Join, ROOM_SIZE};
 use haproxy::HaproxyPair;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use twinsite_drill::http_client::get_once;
 use twinsite_drill::process_name::ProcessName;
 use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode};
 use twinsite_lab::layout::Layout;
+use twinsite_model::NodeName;
 use twinsite_model::spec::{AnnounceMode, RouteSpec};
 
 /// Usual duration of one system's run.
@@ -27,6 +29,7 @@ const METHOD: &str = "\
 - The owner's proxy gets SIGKILL. twinsite has the timings `wan` and keeps its rooms in Redis.
 - HAProxy hashes the room's name, and both hosts share their ticket keys. keepalived advertises every 100 ms, and resigns as soon as HAProxy has exited.
 - Each client has its own address, and resumes its TLS session if it can. It reconnects immediately, and 100 ms after each failure. An attempt may take 20 s.
+- The processor times count from the crash until all clients are back. For twinsite, the proxy's time includes the witness, the guardians and Redis. The clients' time includes the lab's links.
 ";
 
 #[derive(clap::Args)]
@@ -104,17 +107,17 @@ pub(crate) fn compare(options: &RushOptions) -> Result<(), BenchError> {
 
     rows.sort();
     let table = format!(
-        "| system | run | half are back | 99 % | all | failed attempts | resumed sessions | \
-         split rooms |\n\
-         |---|---:|---:|---:|---:|---:|---:|---:|\n\
+        "| system | run | half are back | 99 % | all | processor: proxy | instances | clients | \
+         failed attempts | resumed sessions | split rooms |\n\
+         |---|---:|---:|---:|---:|---:|---:|---:|---|---:|---:|\n\
          {}\n\n\
-         {} TLS WebSockets in {} rooms, on {}; by `cargo xtask bench rush`. Times count from the \
-         crash.\n\n\
+         {} TLS WebSockets in {} rooms, on {}; by `{}`. Times count from the crash.\n\n\
          {METHOD}",
         rows.join("\n"),
         options.sockets(),
         options.rooms,
-        options.machine
+        options.machine,
+        typed_command()
     );
     anstream::print!("{table}");
     ResultFolder::new(options.keep.as_deref(), "rush").write(&[("md", &table)])
@@ -146,6 +149,11 @@ async fn measure(
     let mut clients = Clients::connect(&layout, options.sockets()).await?;
     tokio::time::sleep(QUIET).await;
 
+    let mut processes = rig.cluster.pids().all();
+    processes.extend(haproxy.iter().flat_map(HaproxyPair::processes));
+    let parties = parties(processes, &owner);
+    let times_before = parties.each_ref().map(cpu_time);
+
     let crashed_at = Instant::now();
     match &mut haproxy {
         Some(pair) => pair.kill(&owner).await?,
@@ -153,13 +161,18 @@ async fn measure(
     }
 
     let joins = clients.next_joins().await?;
+    let [proxy_time, instance_time, client_time] = [0, 1, 2].map(|party| {
+        let time = cpu_time(&parties[party]).saturating_sub(times_before[party]);
+        time.as_secs_f64()
+    });
+
     let [half, most, all] = [50, 99, 100].map(|percent| {
         joins[(joins.len() * percent).div_ceil(100) - 1]
             .at
             .duration_since(crashed_at)
             .as_secs_f64()
     });
-    let failed: u32 = joins.iter().map(|join| join.failures).sum();
+    let failed = describe_failures(&joins);
     let resumed = joins.iter().filter(|join| join.is_resumed).count();
     let split = split_rooms(&layout, options.rooms.into()).await?;
     if let Some(pair) = haproxy {
@@ -167,8 +180,41 @@ async fn measure(
     }
 
     Ok(format!(
-        "{half:.2} s | {most:.2} s | {all:.2} s | {failed} | {resumed} | {split}"
+        "{half:.2} s | {most:.2} s | {all:.2} s | {proxy_time:.2} s | {instance_time:.2} s | \
+         {client_time:.2} s | {failed} | {resumed} | {split}"
     ))
+}
+
+/// Returns the processes of the surviving proxy, of the instances, and of the clients.
+fn parties(processes: Vec<(ProcessName, u32)>, owner: &NodeName) -> [BTreeSet<u32>; 3] {
+    let mut proxy = BTreeSet::new();
+    let mut instances = BTreeSet::new();
+    for (name, pid) in processes {
+        match name {
+            ProcessName::Node(host) | ProcessName::Guardian(host) if host == *owner => continue,
+            ProcessName::Instance(_) => instances.insert(pid),
+            _ => proxy.insert(pid),
+        };
+    }
+
+    [proxy, instances, BTreeSet::from([std::process::id()])]
+}
+
+/// Counts the failed attempts by their cause.
+fn describe_failures(joins: &[Join]) -> String {
+    let mut counts = BTreeMap::<_, u32>::new();
+    for failure in joins.iter().flat_map(|join| &join.failures) {
+        *counts.entry(failure).or_default() += 1;
+    }
+    if counts.is_empty() {
+        return "none".to_owned();
+    }
+
+    let causes: Vec<_> = counts
+        .iter()
+        .map(|(failure, count)| format!("{count} {failure}"))
+        .collect();
+    causes.join(", ")
 }
 
 /// Asks the instances, and returns the number of rooms that several of them have.

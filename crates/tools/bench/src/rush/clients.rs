@@ -3,13 +3,15 @@
 use crate::error::BenchError;
 use crate::rig::{EFFECT_TIMEOUT, upgrade};
 use crate::sockets::{KeyExchange, client_config};
+use http::StatusCode;
 use rustls::HandshakeKind;
 use rustls::client::Resumption;
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncWriteExt, copy, sink};
+use tokio::io::{AsyncWriteExt, copy_buf, sink};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc};
@@ -31,10 +33,26 @@ const PING: [u8; 6] = [0x89, 0x80, 0, 0, 0, 0];
 /// rustls keeps no session in a smaller store.
 const SESSIONS: usize = 32;
 
+/// The reason why an attempt to join has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("{0}")]
+    Connection(io::ErrorKind),
+    #[error("status {}", .0.as_u16())]
+    Status(StatusCode),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::Connection(error.kind())
+    }
+}
+
 /// A client's successful upgrade.
 pub(super) struct Join {
     pub(super) at: Instant,
-    pub(super) failures: u32,
+    /// The cause of each earlier attempt's failure.
+    pub(super) failures: Vec<Failure>,
     pub(super) is_resumed: bool,
 }
 
@@ -118,12 +136,17 @@ struct Client {
 impl Client {
     async fn run(self, turns: Arc<Semaphore>, joins: mpsc::UnboundedSender<(usize, Join)>) {
         let mut turn = turns.acquire().await.ok();
-        let mut failures = 0;
+        let mut failures = Vec::new();
         loop {
-            let Ok(Some(mut stream)) = timeout(ATTEMPT_TIMEOUT, self.join()).await else {
-                failures += 1;
-                sleep(RETRY_PAUSE).await;
-                continue;
+            let attempt = timeout(ATTEMPT_TIMEOUT, self.join()).await;
+            let timed_out = Err(Failure::Connection(io::ErrorKind::TimedOut));
+            let mut stream = match attempt.unwrap_or(timed_out) {
+                Ok(stream) => stream,
+                Err(failure) => {
+                    failures.push(failure);
+                    sleep(RETRY_PAUSE).await;
+                    continue;
+                }
             };
 
             drop(turn.take());
@@ -134,7 +157,7 @@ impl Client {
                 is_resumed,
             };
             joins.send((self.number, join)).ok();
-            while timeout(PING_INTERVAL, copy(&mut stream, &mut sink()))
+            while timeout(PING_INTERVAL, copy_buf(&mut stream, &mut sink()))
                 .await
                 .is_err()
                 && stream.write_all(&PING).await.is_ok()
@@ -142,22 +165,19 @@ impl Client {
         }
     }
 
-    async fn join(&self) -> Option<TlsStream<TcpStream>> {
-        let socket = TcpSocket::new_v4().ok()?;
-        socket
-            .bind(SocketAddr::new(self.from, 0))
-            .and_then(|()| socket.set_nodelay(true))
-            .ok()?;
+    async fn join(&self) -> Result<TlsStream<TcpStream>, Failure> {
+        let socket = TcpSocket::new_v4()?;
+        socket.bind(SocketAddr::new(self.from, 0))?;
+        socket.set_nodelay(true)?;
+        let stream = socket.connect(self.to).await?;
 
-        let stream = socket.connect(self.to).await.ok()?;
-        let mut stream = self
-            .tls
-            .connect("localhost".try_into().ok()?, stream)
-            .await
-            .ok()?;
+        let name = "localhost".try_into().map_err(io::Error::other)?;
+        let mut stream = self.tls.connect(name, stream).await?;
+
         let room = format!("room-{}", self.number / ROOM_SIZE);
-        upgrade(&mut stream, self.to, &room, self.number)
-            .await
-            .map(|()| stream)
+        match upgrade(&mut stream, self.to, &room, self.number).await? {
+            StatusCode::SWITCHING_PROTOCOLS => Ok(stream),
+            status => Err(Failure::Status(status)),
+        }
     }
 }

@@ -92,6 +92,10 @@ impl HaproxyPair {
         Ok(Self(children))
     }
 
+    pub(super) fn processes(&self) -> Vec<(ProcessName, u32)> {
+        self.0.pids().all()
+    }
+
     /// Kills HAProxy, and stops keepalived after its exit, as `BindsTo=` in a unit does. A check
     /// script would be slower.
     pub(super) async fn kill(&mut self, host: &NodeName) -> Result<(), BenchError> {
