@@ -52,7 +52,8 @@ pub use routes::error_page::ErrorPageSpec;
 pub use routes::files::{FileCondition, FileEncoding, FilesSpec};
 pub use routes::headers::{HeaderEdits, HeaderName, HeaderNameError, HeaderReplacement};
 pub use routes::path::{
-    PathGlob, PathGlobError, clean_path, fold_case, matches_wildcards, normalize_path,
+    PathGlob, PathGlobError, clean_path, contains_text, fold_case, matches_wildcards,
+    normalize_path,
 };
 pub use routes::pattern::{Pattern, PatternError};
 pub use routes::regex::{RegexError, RegexPattern};

@@ -12,7 +12,7 @@ use super::match_input::{FREE_BYTES, MatchInput};
 use super::rewrite;
 use super::route_patterns::HostPattern;
 use std::net::IpAddr;
-use twinsite_model::spec::{Cidr, MatchSpec, Pattern, RegexPattern};
+use twinsite_model::spec::{Cidr, MatchSpec, Pattern, RegexPattern, contains_text};
 
 impl MatchInput<'_> {
     /// Whether the request matches these conditions.
@@ -93,7 +93,7 @@ impl MatchInput<'_> {
                 let text = text.to_ascii_lowercase();
                 self.folded_header(name)
                     .iter()
-                    .any(|line| self.memo.may_scan(line.len()) && line.contains(&text))
+                    .any(|line| self.memo.may_scan(line.len()) && contains_text(line, &text))
             }
             None => self
                 .header_lines(name)

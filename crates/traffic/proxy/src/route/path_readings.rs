@@ -164,11 +164,15 @@ fn without_host(path: &str) -> Option<&str> {
     Some(from_host.split_once(SLASHES).map_or("", |(_, path)| path))
 }
 
+/// Removes the part of each segment from its first `;` on.
 fn without_parameters(path: &str) -> String {
-    path.split('/')
-        .filter_map(|segment| segment.split(';').next())
-        .collect::<Vec<_>>()
-        .join("/")
+    let mut plain = String::with_capacity(path.len());
+    let mut rest = path;
+    while let Some((before, after)) = rest.split_once(';') {
+        plain.push_str(before);
+        rest = after.find('/').map_or("", |slash| &after[slash..]);
+    }
+    plain + rest
 }
 
 /// Returns `/app/admin` for `/appadmin`, because both become `/admin` when the prefix `/app` is

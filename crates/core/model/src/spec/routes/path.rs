@@ -1,5 +1,6 @@
 //! Normalised paths, and patterns that match every spelling of a path.
 
+use memchr::memmem;
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -8,6 +9,11 @@ use std::fmt;
 /// Decodes a request's path, merges its slashes, and resolves `.` and `..`. A trailing slash is
 /// kept.
 pub fn normalize_path(path: &str) -> Cow<'_, str> {
+    // This search is much faster than the decoder's own.
+    if !path.contains('%') {
+        return clean_path(path);
+    }
+
     match percent_decode_str(path).decode_utf8_lossy() {
         Cow::Borrowed(plain) => clean_path(plain),
         Cow::Owned(decoded) => Cow::Owned(clean_path(&decoded).into_owned()),
@@ -17,8 +23,7 @@ pub fn normalize_path(path: &str) -> Cow<'_, str> {
 /// Merges the slashes of a path, and resolves `.` and `..`. The result begins with `/`, and never
 /// rises above it.
 pub fn clean_path(path: &str) -> Cow<'_, str> {
-    let is_suspect = |pair: &[u8]| matches!(pair, b"//" | b"/.");
-    if path.starts_with('/') && !path.as_bytes().windows(2).any(is_suspect) {
+    if path.starts_with('/') && !contains_text(path, "//") && !contains_text(path, "/.") {
         return Cow::Borrowed(path);
     }
 
@@ -46,12 +51,21 @@ pub fn fold_case(text: &str) -> Cow<'_, str> {
         return Cow::Borrowed(text);
     }
 
+    if text.is_ascii() {
+        return Cow::Owned(text.to_ascii_lowercase());
+    }
+
     // The first character is the simple mapping, which turns `İ` into `i`.
     Cow::Owned(
         text.chars()
             .filter_map(|character| character.to_lowercase().next())
             .collect(),
     )
+}
+
+/// Like `str::contains`, but stays fast on a text that consists of near matches.
+pub fn contains_text(text: &str, part: &str) -> bool {
+    memmem::find(text.as_bytes(), part.as_bytes()).is_some()
 }
 
 /// Whether a name matches a pattern in which each `*` stands for any text.
@@ -65,7 +79,8 @@ pub fn matches_wildcards(pattern: &str, name: &str) -> bool {
     };
 
     for part in parts {
-        let Some(at) = rest.find(part) else {
+        // `str::find` is many times slower on a name that consists of near matches.
+        let Some(at) = memmem::find(rest.as_bytes(), part.as_bytes()) else {
             return false;
         };
         rest = &rest[at + part.len()..];

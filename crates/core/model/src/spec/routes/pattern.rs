@@ -1,5 +1,6 @@
 //! Text patterns with an optional `*` wildcard at the start or end.
 
+use super::path::contains_text;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -36,7 +37,7 @@ impl Pattern {
             (false, false) => text == self.text,
             (false, true) => text.starts_with(&self.text),
             (true, false) => text.ends_with(&self.text),
-            (true, true) => text.contains(&self.text),
+            (true, true) => contains_text(text, &self.text),
         }
     }
 
