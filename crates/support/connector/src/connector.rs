@@ -2,7 +2,7 @@
 
 use crate::discovery::{Http2SupportCache, speaks_http2};
 use crate::dns_cache::{DnsCache, Retention, refresh};
-use crate::half_open::connect_half_open;
+use crate::half_open::{connect_for_request, connect_half_open};
 use crate::proxy_header::{self, ClientEndpoints};
 use crate::stream::{Socket, Stream};
 use crate::target::ConnectTarget;
@@ -29,11 +29,13 @@ const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(50);
 pub enum Purpose {
     /// Ordinary requests and responses.
     Requests,
-    /// A protocol upgrade, which always uses HTTP/1.1.
+    /// A protocol upgrade, which always uses HTTP/1.1. The caller must send its request immediately.
     Upgrade,
     /// Only shows that a cleartext target listens. Its server accepts no TCP connection, if the
     /// caller drops the stream immediately.
     Probe,
+    /// Any protocol, in which the server may speak first.
+    Tunnel,
 }
 
 /// The HTTP version to use on a connection.
@@ -218,7 +220,7 @@ impl Connector {
                 let stream = shaken.map_err(|error| ConnectError::Tls(error.to_string()))?;
                 Ok((Stream::Right(Box::new(stream)), HttpVersion::Http1))
             }
-            UpstreamProtocol::H2c if purpose == Purpose::Upgrade => {
+            UpstreamProtocol::H2c if matches!(purpose, Purpose::Upgrade | Purpose::Tunnel) => {
                 Ok((Stream::Left(stream), HttpVersion::Http1))
             }
             UpstreamProtocol::H2c => match self.discovered.known(&target.address) {
@@ -310,7 +312,8 @@ impl SocketOpener<'_> {
 
 async fn connect_address(address: SocketAddr, purpose: Purpose) -> io::Result<TcpStream> {
     let connected = match purpose {
-        Purpose::Requests | Purpose::Upgrade => TcpStream::connect(address).await,
+        Purpose::Requests | Purpose::Tunnel => TcpStream::connect(address).await,
+        Purpose::Upgrade => connect_for_request(address).await,
         Purpose::Probe => connect_half_open(address).await,
     };
     connected.map_err(|error| crate::shortage::disambiguate(error, address))
@@ -573,6 +576,16 @@ mod tests {
             "the first one answered: {:?}",
             begun.elapsed()
         );
+    }
+
+    #[tokio::test]
+    async fn a_server_that_speaks_first_can_accept_a_tunnel_immediately() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let address = listener.local_addr().unwrap();
+
+        let _tunnel = connect_address(address, Purpose::Tunnel).await.unwrap();
+        assert!(listener.accept().is_ok());
     }
 
     struct UnresponsiveListener {

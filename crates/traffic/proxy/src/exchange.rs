@@ -195,6 +195,11 @@ impl Exchange {
 
         let response = match answered {
             Ok(UpstreamResponse { response, from }) => {
+                // hyper hands an upgraded connection over without waiting for a pending write.
+                if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                    guards.timeouts.outbox.batch_next_write();
+                }
+
                 let idle_timeout = table.routes[route].body_idle_timeout;
                 let mut response =
                     response.map(|()| ResponseBody::upstream(from, idle_timeout, guards));

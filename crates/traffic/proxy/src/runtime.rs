@@ -1,5 +1,6 @@
 //! The threads of the proxy, and the state and timers of each.
 
+pub(crate) mod batching;
 pub(crate) mod clock;
 pub(crate) mod context;
 pub(crate) mod cores;

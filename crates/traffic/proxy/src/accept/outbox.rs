@@ -1,5 +1,6 @@
 //! The response bytes that wait for an HTTP/1.1 client.
 
+use crate::runtime::batching::requeue;
 use http::Response;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +12,8 @@ use std::task::{Context, Poll};
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) is_pending: AtomicBool,
+    /// Whether the next write waits for the core's other ready tasks.
+    is_batched: AtomicBool,
     pub(crate) bytes: Mutex<Vec<u8>>,
 }
 
@@ -26,6 +29,20 @@ impl Outbox {
         }
         bytes.extend(b"\r\n");
         self.request_flush(cx);
+    }
+
+    /// Makes the next write a part of a [batch](crate::runtime::batching).
+    pub(crate) fn batch_next_write(&self) {
+        self.is_batched.store(true, Ordering::Relaxed);
+    }
+
+    /// Ready when a write may begin.
+    pub(crate) fn poll_write_turn(&self, cx: &Context<'_>) -> Poll<()> {
+        if !self.is_batched.load(Ordering::Relaxed) {
+            return Poll::Ready(());
+        }
+        self.is_batched.store(false, Ordering::Relaxed);
+        requeue(cx)
     }
 
     /// Makes [`Self::poll_flushed`] wait until all earlier output has reached the socket.

@@ -22,6 +22,7 @@ use super::{Exchange, UpstreamRequest, UpstreamResponse};
 use crate::balance::loss::StreamWatcher;
 use crate::respond::body::UpstreamBody;
 use crate::route::table::{Route, Upstream};
+use crate::runtime::batching::after_ready_tasks;
 use http::uri::{Authority, Parts, Scheme};
 use http::{Request, Response, Uri, Version, header};
 use std::error::Error;
@@ -79,16 +80,20 @@ impl Exchange {
 
         // An overdue request continues. It is counted now, because its response may never come.
         let on_overdue = move || this.record_overdue(route, upstream);
-        let response = connection
-            .send_request(
-                &head,
-                body,
-                limits,
-                self.table.limits.head_bytes_max,
-                on_interim,
-                on_overdue,
-            )
-            .await?;
+        let response = connection.send_request(
+            &head,
+            body,
+            limits,
+            self.table.limits.head_bytes_max,
+            on_interim,
+            on_overdue,
+        );
+
+        // The upstream may close a pooled connection meanwhile, so only a repeatable request waits.
+        if limits.is_repeatable && self.request.upgrade.is_none() {
+            after_ready_tasks().await;
+        }
+        let response = response.await?;
 
         let pooled_max = self.table.limits.idle_per_upstream_max;
         let pool_return = self

@@ -244,8 +244,7 @@ async fn attempt(
         tunnel.opened.slot = Some(slot);
     }
 
-    // The addresses are for a PROXY header, if the upstream wants one. `Purpose::Upgrade` keeps the
-    // connector from trying HTTP/2.
+    // The addresses are for a PROXY header, if the upstream wants one.
     let ends = ClientEndpoints {
         source: context.client,
         destination: SocketAddr::new(context.local_ip, context.port),
@@ -256,7 +255,7 @@ async fn attempt(
         .connect_for(
             Some(ends),
             &upstream.target,
-            Purpose::Upgrade,
+            Purpose::Tunnel,
             connect_timeout,
         )
         .await;
