@@ -15,7 +15,7 @@ mod tests;
 pub use ports::PortResults;
 pub use result::{ExternalProbeResult, ExternalProbeResults};
 
-use super::sender::ProbeSender;
+use super::sender::{ProbeSender, Responder};
 use crate::runtime::NodeRuntime;
 use futures_util::future::{join, join_all};
 use pace::ProbePace;
@@ -36,6 +36,8 @@ use twinsite_model::{ClusterSpec, FloatingIpName};
 const FAST_PACE_DURATION: Duration = Duration::from_secs(10);
 /// The shortest pause between probes.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Time after a change of owner at which an unanswered probe is sent a second time.
+const REPEAT_AFTER_MOVE: Duration = Duration::from_millis(200);
 /// The shortest pause between checks of the other ports.
 const OTHER_PORTS_PAUSE: Duration = Duration::from_secs(1);
 
@@ -222,10 +224,12 @@ impl AddressProbe {
     async fn follow_identity<M: NodeRuntime>(&self) {
         let pace = self.config.pace;
         let mut fast_until = M::boot_now() + FAST_PACE_DURATION;
+        let mut follows_move = false;
 
         loop {
             let began = M::boot_now();
-            let silent = !self.probe_identity::<M>().await;
+            let silent = !self.probe_identity::<M>(follows_move).await;
+            follows_move = false;
             if !silent {
                 fast_until = began + FAST_PACE_DURATION;
             }
@@ -243,6 +247,7 @@ impl AddressProbe {
                 () = M::sleep(pause) => {}
                 // Addresses move together. `move_delay` lets the new owner take them all first.
                 () = self.owner_changed.notified() => {
+                    follows_move = true;
                     fast_until = M::boot_now() + FAST_PACE_DURATION;
                     if !pace.move_delay.is_zero() {
                         M::sleep(pace.move_delay).await;
@@ -262,12 +267,8 @@ impl AddressProbe {
 
     /// Asks once which node answers at the address, and publishes the result. Returns whether a
     /// node has answered.
-    async fn probe_identity<M: NodeRuntime>(&self) -> bool {
-        let identity = match self
-            .sender
-            .identify(self.config.address, self.config.pace.timeout)
-            .await
-        {
+    async fn probe_identity<M: NodeRuntime>(&self, follows_move: bool) -> bool {
+        let identity = match self.identify::<M>(follows_move).await {
             Ok(responder) => ExternalProbeResult::Answered(responder),
             Err(detail) => ExternalProbeResult::Silent {
                 port: Some(self.config.address.port()),
@@ -290,6 +291,28 @@ impl AddressProbe {
             history.record_identity(self.config.address.port(), identity);
         });
         !silent
+    }
+
+    /// Sends an identity probe, and a second one if the owner changes meanwhile or has just
+    /// changed. The first probe's SYN is lost if the new owner has not bound the address yet, and
+    /// the kernel would wait a second to repeat it. Only the first probe can report a failure.
+    async fn identify<M: NodeRuntime>(&self, follows_move: bool) -> Result<Responder, String> {
+        let ProbeConfig { address, pace, .. } = self.config;
+        let second_probe = async {
+            if !follows_move {
+                self.owner_changed.notified().await;
+                // `follow_identity` must see the change too.
+                self.owner_changed.notify_one();
+            }
+            M::sleep(REPEAT_AFTER_MOVE + pace.move_delay).await;
+            self.sender.identify(address, pace.timeout).await
+        };
+
+        tokio::select! {
+            biased;
+            result = self.sender.identify(address, pace.timeout) => result,
+            Ok(responder) = second_probe => Ok(responder),
+        }
     }
 
     /// Runs on its own, so that one silent port delays no other.

@@ -11,6 +11,9 @@ use twinsite_controller::{OutsideView, PathQuality};
 use twinsite_model::spec::ProviderKind;
 use twinsite_model::{Incarnation, NodeId, Token};
 
+/// Stands for the token while no host has the address, so that probes time out.
+const NO_OWNER: u64 = 0;
+
 /// The token that responds, and the closed port.
 struct Owner(Mutex<(u64, Option<u16>)>);
 
@@ -24,6 +27,11 @@ impl ProbeSender for Owner {
         address: SocketAddr,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Responder, String>> {
+        if self.0.lock().0 == NO_OWNER {
+            let timed_out = |()| Err("timed out".to_owned());
+            return tokio::time::sleep(timeout).map(timed_out).boxed();
+        }
+
         let cluster = example::spec().cluster.to_string();
         let token = Token::new(1, self.0.lock().0);
         let responder = Responder {
@@ -103,4 +111,23 @@ async fn a_closed_first_port_hides_no_other_and_a_local_address_is_not_probed() 
         [(80, PathQuality::Unreached), (443, PathQuality::Good)].into()
     );
     assert_eq!(local, [].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_that_a_move_has_lost_is_repeated_before_its_timeout() {
+    // After the longer outage, a regular probe is already under way when the owner changes.
+    for outage_ms in [10, 1_100] {
+        let (prober, owner) = start(None, ProviderKind::Netlink, true);
+        prober.answers().changed().await.unwrap();
+
+        owner.0.lock().0 = NO_OWNER;
+        tokio::time::sleep(Duration::from_millis(outage_ms)).await;
+        prober.owner_changed::<TokioRuntime>(&example::ip(), false);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        owner.0.lock().0 = 2;
+        tokio::time::sleep(REPEAT_AFTER_MOVE).await;
+
+        let view = prober.answers().borrow()[&example::ip()].view(&example::spec().cluster);
+        assert_eq!(view.token(), Some(Token::new(1, 2)), "{outage_ms} ms");
+    }
 }
