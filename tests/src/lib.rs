@@ -44,18 +44,19 @@ use twinsite_model::{NodeName, Profile};
 /// Time in which a process must exit after the test has provoked that.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Returns the folder of the programs that were built together with this test.
+pub fn build_folder() -> PathBuf {
+    let test = std::env::current_exe().unwrap_or_default();
+    test.ancestors().nth(2).unwrap_or(Path::new(".")).to_owned()
+}
+
 /// Path of the program: `TWINSITE_PROGRAM`, or else the one built in the same profile as this test.
 ///
 /// # Panics
 /// If it was not built.
 pub fn program() -> PathBuf {
-    let test = std::env::current_exe().unwrap_or_default();
-    let folder = test
-        .parent()
-        .and_then(Path::parent)
-        .unwrap_or(Path::new("."));
-    let program =
-        std::env::var_os("TWINSITE_PROGRAM").map_or_else(|| folder.join("twinsite"), PathBuf::from);
+    let program = std::env::var_os("TWINSITE_PROGRAM")
+        .map_or_else(|| build_folder().join("twinsite"), PathBuf::from);
     assert!(
         program.exists(),
         "{}: build it first: cargo build --workspace",

@@ -22,8 +22,7 @@ impl DebianContainer {
     /// Returns the Debian root that `cargo xtask accept packages` created, if it exists and this
     /// process runs as root.
     pub fn root() -> Option<PathBuf> {
-        let program = crate::program();
-        let root = program.parent()?.parent()?.join("debian/root");
+        let root = crate::build_folder().parent()?.join("debian/root");
         (rustix::process::geteuid().is_root() && root.is_dir()).then_some(root)
     }
 

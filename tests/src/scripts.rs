@@ -1,6 +1,6 @@
 //! Test programs in other languages, beside the packages that `cargo xtask test` installs for them.
 
-use crate::{program, skip};
+use crate::{build_folder, skip};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,7 +22,7 @@ pub fn installed_scripts(name: &str) -> Option<PathBuf> {
     }
 
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
-    let folder = program().ancestors().nth(2)?.join(name);
+    let folder = build_folder().parent()?.join(name);
     let is_current = |installed: &Path, file: &Path| {
         fs::read(folder.join(installed)).ok() == fs::read(source.join(file)).ok()
     };

@@ -88,7 +88,7 @@ pub(crate) fn pack(to: &Path) -> PathBuf {
     let package = folder.join(run + ".deb");
     if !package.exists() {
         fs::remove_dir_all(&folder).ok();
-        let mut command = Command::new(program().with_file_name("xtask"));
+        let mut command = Command::new(twinsite_tests::build_folder().join("xtask"));
         command
             .args(["package", "--program"])
             .arg(program())

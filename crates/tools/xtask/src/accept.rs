@@ -1,17 +1,21 @@
 //! `cargo xtask accept`: runs the strict checks, in parts. Each part keeps its report under
-//! `target/reports`. An interrupted part resumes, as long as the revision is the same.
+//! `target/reports`. An interrupted part resumes, as long as the program is the same.
 
+mod page;
 mod parts;
+mod program;
 
+use crate::bench::build_release;
 use crate::child::capture;
 use crate::error::{TaskError, describe};
-use crate::folders::{root, target};
-use crate::results::{self, reports};
-use crate::run::{about, build, output, run, run_within, settle_disk, time_limit};
+use crate::folders::target;
+use crate::results::{machine, reports};
+use crate::run::{about, build, run, run_within, settle_disk, time_limit};
 use crate::test::{nextest, prepare, take_skipped};
 use crate::tools::ensure_all;
 use clap::{Args, ValueEnum};
-use parts::{Counts, Job, JobKind, NEEDS_OPTIMISED_PROGRAM, Part};
+use parts::{Counts, Job, JobKind, Part};
+use program::ProgramId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,16 +32,13 @@ pub struct AcceptArguments {
     /// Use the long counts, with which a part can take hours
     #[arg(long)]
     long: bool,
-    /// Use this optimised program for the tests of speed, instead of building one; the drills then
-    /// use it too
+    /// Check this build of the present commit, such as target/dist/twinsite, instead of a `release`
+    /// build; `twinsite-tools` must be beside it
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Start over, ignoring the results of an earlier run of this revision
+    /// Also repeat the items that this program has already passed
     #[arg(long)]
     again: bool,
-    /// After a fix, repeat only the items that have not passed, although the revision has changed
-    #[arg(long, conflicts_with = "again")]
-    failed: bool,
 }
 
 /// The exit code of a drill during which the machine stalled.
@@ -47,6 +48,7 @@ const CODE_DISTURBED: i32 = 5;
 #[derive(Default, Serialize, Deserialize)]
 struct Report {
     machine: String,
+    program: ProgramId,
     /// The result of each item.
     items: BTreeMap<String, Item>,
 }
@@ -54,8 +56,6 @@ struct Report {
 /// One item of a part.
 #[derive(Serialize, Deserialize)]
 struct Item {
-    /// The tested revision.
-    revision: String,
     passed: bool,
     seconds: f64,
     /// The command that reproduces it.
@@ -93,19 +93,23 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         (Counts::Short, "")
     };
 
-    let revision = revision();
-    let given = arguments.program.as_deref().map(absolute).transpose()?;
-    let drill_program = given
-        .clone()
-        .unwrap_or_else(|| target().join("debug/twinsite"));
+    let program = match &arguments.program {
+        Some(given) => absolute(given)?,
+        None => build_release()?.join("twinsite"),
+    };
+    let program_id = ProgramId::of(&program)?;
+
     let mut planned = Vec::new();
     for part in wanted {
-        let mut jobs = part.jobs(counts, &drill_program)?;
+        let mut jobs = part.jobs(counts, &program)?;
+        for job in &mut jobs {
+            job.command.env("TWINSITE_PROGRAM", &program);
+        }
+
         let part = part.name() + suffix;
-        let mut report = Report::open(&part);
+        let mut report = Report::open(&part, &program_id);
         report.items.retain(|name, item| {
-            let is_current = arguments.failed || (item.revision == revision && !arguments.again);
-            is_current && item.is_done() && jobs.iter().any(|job| job.item == *name)
+            !arguments.again && item.is_done() && jobs.iter().any(|job| job.item == *name)
         });
 
         let all = jobs.len();
@@ -133,21 +137,11 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         }
     }
 
-    let jobs = planned.iter_mut().flat_map(|(_, _, jobs)| jobs);
-    for job in jobs.filter(|job| job.item == NEEDS_OPTIMISED_PROGRAM) {
-        job.command.env(
-            "TWINSITE_PROGRAM",
-            given
-                .clone()
-                .map_or_else(crate::package::build_program, Ok)?,
-        );
-    }
-
     settle_disk()?;
     let _awake = CpuIdleInhibitor::keep();
     let mut failed = 0;
     for (part, report, jobs) in planned {
-        failed += run_part(&part, &revision, report, jobs)?;
+        failed += run_part(&part, report, jobs)?;
     }
 
     if failed == 0 {
@@ -164,12 +158,12 @@ fn absolute(path: &Path) -> Result<PathBuf, TaskError> {
     })
 }
 
-fn run_part(
-    part: &str,
-    revision: &str,
-    mut report: Report,
-    jobs: Vec<Job>,
-) -> Result<usize, TaskError> {
+fn run_part(part: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, TaskError> {
+    let total = report.items.len() + jobs.len();
+    if !jobs.is_empty() {
+        report.publish(part, total, |row| row.attempts += 1)?;
+    }
+
     for mut job in jobs {
         let command = describe(&job.command);
         let limit = time_limit(job.expected);
@@ -215,11 +209,17 @@ fn run_part(
             anstream::println!("{part}: {}: skipped {line}", job.item);
         }
 
-        let revision = revision.to_owned();
+        let mut failures = Vec::new();
+        if disturbed > 0 {
+            failures.push(format!("{} (the machine stalled)", job.item));
+        }
+        if !passed {
+            failures.push(job.item.clone());
+        }
+
         report.items.insert(
             job.item,
             Item {
-                revision,
                 passed,
                 seconds,
                 command,
@@ -229,15 +229,9 @@ fn run_part(
             },
         );
         report.save(part)?;
+        report.publish(part, total, |row| row.failures.extend(failures))?;
     }
 
-    let passed = report.items.values().filter(|item| item.is_done()).count();
-    results::record(
-        part,
-        passed,
-        report.items.len(),
-        report.items.values().map(|item| item.seconds).sum(),
-    )?;
     Ok(report.items.values().filter(|item| !item.passed).count())
 }
 
@@ -294,15 +288,33 @@ impl Report {
         reports().join(format!("{part}.json"))
     }
 
-    /// The report of the last run, or a new one.
-    fn open(part: &str) -> Self {
+    /// Returns the report of the last run with this program, or a new one.
+    fn open(part: &str, program: &ProgramId) -> Self {
         let earlier = fs::read(Self::path(part))
             .ok()
-            .and_then(|json| serde_json::from_slice(&json).ok());
+            .and_then(|json| serde_json::from_slice::<Self>(&json).ok())
+            .filter(|report| report.program == *program);
         Self {
             machine: machine(),
+            program: program.clone(),
             ..earlier.unwrap_or_default()
         }
+    }
+
+    /// Writes the results so far into the part's row, together with a further change.
+    fn publish(
+        &self,
+        part: &str,
+        total: usize,
+        change: impl FnOnce(&mut page::Row),
+    ) -> Result<(), TaskError> {
+        let seconds = self.items.values().map(|item| item.seconds).sum();
+        page::record(part, &self.program, |row| {
+            row.total = total;
+            row.passed = self.items.values().filter(|item| item.is_done()).count();
+            row.minutes = Duration::from_secs_f64(seconds).as_secs().div_ceil(60);
+            change(row);
+        })
     }
 
     fn save(&self, part: &str) -> Result<(), TaskError> {
@@ -315,59 +327,6 @@ impl Report {
         fs::create_dir_all(reports()).map_err(failed)?;
         fs::write(&path, json).map_err(failed)
     }
-}
-
-/// Returns the revision of the tested sources: the trees of `crates`, `proto` and `scenarios`. A
-/// change of a document or report therefore does not invalidate a run.
-pub fn revision() -> String {
-    let tree = |folder: &str| {
-        output(
-            Command::new("git")
-                .args(["rev-parse", &format!("HEAD:{folder}")])
-                .current_dir(root()),
-        )
-    };
-    let trees: Option<Vec<_>> = ["crates", "proto", "scenarios"]
-        .into_iter()
-        .map(tree)
-        .collect();
-
-    let clean = output(
-        Command::new("git")
-            .args([
-                "status",
-                "--porcelain",
-                "--",
-                "crates",
-                "proto",
-                "scenarios",
-            ])
-            .current_dir(root()),
-    );
-    let changed = if clean.is_some_and(|text| text.is_empty()) {
-        ""
-    } else {
-        "+changed"
-    };
-
-    trees.map_or_else(
-        || "unknown".to_owned(),
-        |trees| {
-            trees
-                .iter()
-                .map(|tree| &tree[..12.min(tree.len())])
-                .collect::<Vec<_>>()
-                .join("-")
-                + changed
-        },
-    )
-}
-
-/// Describes this machine.
-pub fn machine() -> String {
-    let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let kernel = output(Command::new("uname").arg("-sr")).unwrap_or_default();
-    format!("{cores} cores, {kernel}")
 }
 
 #[cfg(test)]

@@ -1,13 +1,12 @@
 //! `cargo xtask bench`: measures twinsite. A comparison runs the other programs in the same run on
 //! the same machine.
 
-use crate::accept::{machine, revision};
 use crate::child::capture;
 use crate::dist::{build_program, build_tool};
 use crate::error::{TaskError, describe};
 use crate::folders::target;
 use crate::prerequisites::lab;
-use crate::results::{publish_plots, publish_table, reports};
+use crate::results::{machine, publish_plots, publish_table, reports, revision, typed_command};
 use crate::run::{
     about, cargo, make_folder, output, run, run_within, settle_disk, time_limit, write,
 };
@@ -43,16 +42,7 @@ impl BuildProfile {
     /// Builds the program and its tools. Returns their folder.
     fn build(self) -> Result<PathBuf, TaskError> {
         if self == Self::Release {
-            anstream::eprintln!(
-                "building with `release`; a first build takes over 20 min on two cores"
-            );
-            run(&mut cargo(&[
-                "build",
-                "--release",
-                "--workspace",
-                "--no-default-features",
-            ]))?;
-            return Ok(target().join("release"));
+            return build_release();
         }
 
         anstream::eprintln!(
@@ -70,7 +60,8 @@ impl BuildProfile {
         command
             .args([name, "--twinsite"])
             .arg(folder.join("twinsite"))
-            .args(options);
+            .args(options)
+            .env("TWINSITE_BENCH_COMMAND", typed_command());
         Ok(command)
     }
 
@@ -78,6 +69,21 @@ impl BuildProfile {
     fn publish(self, update: impl FnOnce() -> Result<(), TaskError>) -> Result<(), TaskError> {
         if self == Self::Dist { update() } else { Ok(()) }
     }
+}
+
+/// Builds the program and its tools with the profile `release`. Returns their folder.
+pub fn build_release() -> Result<PathBuf, TaskError> {
+    anstream::eprintln!("building with `release`; a first build takes over 20 min on two cores");
+    run(&mut cargo(&[
+        "build",
+        "--release",
+        "--workspace",
+        "--no-default-features",
+        "--bin=twinsite",
+        "--bin=twinsite-tools",
+        "--bin=twinsite-bench",
+    ]))?;
+    Ok(target().join("release"))
 }
 
 /// The available benchmarks.
@@ -197,15 +203,8 @@ pub fn measure(arguments: &BenchArguments) -> Result<(), TaskError> {
         Benchmark::Proxy { options } => proxy(profile, options),
         Benchmark::Rush { options } => rush(profile, options),
         Benchmark::Redis { options } => redis(profile, options),
-        Benchmark::Scale { options } => {
-            clusters(profile, "scale", "Clusters of growing size", options)
-        }
-        Benchmark::Soak { options } => clusters(
-            profile,
-            "soak",
-            "Two hours with a fault each minute",
-            options,
-        ),
+        Benchmark::Scale { options } => clusters(profile, "scale", options),
+        Benchmark::Soak { options } => clusters(profile, "soak", options),
         Benchmark::Loss { options } => run_benchmark(
             Command::new(profile.build()?.join("twinsite-bench"))
                 .arg("loss")
@@ -214,7 +213,7 @@ pub fn measure(arguments: &BenchArguments) -> Result<(), TaskError> {
         Benchmark::Year => {
             let mut command = Command::new(profile.build()?.join("twinsite-bench"));
             run_benchmark(command.args(["year", "--keep"]).arg(reports()))?;
-            profile.publish(|| publish_plots("year", "A year's events", &machine()))
+            profile.publish(|| publish_plots("year"))
         }
     }
 }
@@ -234,19 +233,14 @@ fn run_benchmark(command: &mut Command) -> Result<(), TaskError> {
 }
 
 /// Runs a benchmark that starts real clusters. Only a run without options goes into the manual.
-fn clusters(
-    profile: BuildProfile,
-    name: &str,
-    title: &str,
-    options: &[String],
-) -> Result<(), TaskError> {
+fn clusters(profile: BuildProfile, name: &str, options: &[String]) -> Result<(), TaskError> {
     require(name, &[("redis-server", "redis-server")], options)?;
     if options.is_empty() {
         lab().map_err(|why| TaskError::Failed(format!("bench {name}: {why}")))?;
     }
     run_benchmark(profile.command(name, options)?.arg("--keep").arg(reports()))?;
     if options.is_empty() {
-        profile.publish(|| publish_plots(name, title, &machine()))
+        profile.publish(|| publish_plots(name))
     } else {
         Ok(())
     }
@@ -277,7 +271,7 @@ fn proxy(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
             .arg(reports())
             .args(["--machine", &machine()]),
     )?;
-    profile.publish(|| publish_table("proxy", "The proxy beside nginx, HAProxy and Caddy"))
+    profile.publish(|| publish_table("proxy"))
 }
 
 fn rush(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
@@ -301,7 +295,7 @@ fn rush(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
             .arg(reports())
             .args(["--machine", &machine()]),
     )?;
-    profile.publish(|| publish_table("rush", "The rush after a failover"))
+    profile.publish(|| publish_table("rush"))
 }
 
 /// Fetches the Debian package of each program, unless an option names another build.
@@ -343,7 +337,7 @@ fn redis(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
         .arg(reports())
         .args(["--machine", &machine()]);
     run_benchmark(&mut command)?;
-    profile.publish(|| publish_table("redis", "Redis through the endpoint"))
+    profile.publish(|| publish_table("redis"))
 }
 
 fn failover(profile: BuildProfile, arguments: &Failover) -> Result<(), TaskError> {
@@ -388,16 +382,17 @@ fn failover(profile: BuildProfile, arguments: &Failover) -> Result<(), TaskError
         revision: revision(),
         machine: machine(),
         keepalived: keepalived.clone(),
-        command: format!("cargo xtask bench failover --runs {}", arguments.runs),
+        command: typed_command(),
         measured: &measured,
     };
-    let table = table(&comparison, &report.machine, &keepalived);
+    let mut table = table(&comparison, &report.machine, &keepalived);
+    table += &format!("\nThe command was `{}`.\n", report.command);
     let json = serde_json::to_string_pretty(&report)
         .map_err(|error| TaskError::Failed(format!("failover.json: {error}")))?;
     write(&reports().join("failover.json"), &json)?;
     write(&reports().join("failover.md"), &table)?;
     if arguments.system.is_empty() && arguments.cause.is_empty() {
-        profile.publish(|| publish_table("failover", "Failover beside keepalived"))?;
+        profile.publish(|| publish_table("failover"))?;
     }
     anstream::println!("{}", if arguments.json { &json } else { &table });
     if status.success() {

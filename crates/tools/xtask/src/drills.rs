@@ -89,27 +89,27 @@ impl Drill {
 
     /// Builds `twinsite drill run NAME`, which uses a lab if it can. Its reports go to the target
     /// folder.
-    pub fn as_operator(&self, program: &Path, runs: u32) -> Command {
-        let mut command = self.command(program, ["drill", "run"], runs);
+    pub fn as_operator(&self, program: &Path, profile: &str, runs: u32) -> Command {
+        let mut command = self.command(program, ["drill", "run"], profile, runs);
         command.arg("--reports").arg(target().join("drills"));
         command
     }
 
     /// Builds `twinsite demo --scenario NAME`, on loopback addresses, and with the embedded store
     /// if possible.
-    pub fn in_demo(&self, program: &Path, runs: u32) -> Command {
-        let mut command = self.command(program, ["demo", "--scenario"], runs);
+    pub fn in_demo(&self, program: &Path, profile: &str, runs: u32) -> Command {
+        let mut command = self.command(program, ["demo", "--scenario"], profile, runs);
         command.args((!self.needs_redis).then_some("--embedded"));
         command
     }
 
-    fn command(&self, program: &Path, words: [&str; 2], runs: u32) -> Command {
+    fn command(&self, program: &Path, words: [&str; 2], profile: &str, runs: u32) -> Command {
         let mut command = Command::new(program);
         command
             .args(words)
             .args([&self.name, "--json", "--runs", &runs.to_string()]);
         if !self.own_timings {
-            command.args(["--profile", "lan"]);
+            command.args(["--profile", profile]);
         }
         command
     }

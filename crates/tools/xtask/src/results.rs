@@ -2,71 +2,99 @@
 
 use crate::error::TaskError;
 use crate::folders::{root, target};
-use crate::run::{read, write};
+use crate::run::{output, read, write};
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::process::Command;
+
+/// The heading of a page's last section, which a run rewrites. The text before it stays.
+const RESULTS_HEADING: &str = "\n## Results\n";
+/// Git's pathspecs for all files except documents.
+const SOURCES: [&str; 3] = [".", ":!docs", ":!*.md"];
 
 /// Folder of the full reports.
 pub fn reports() -> PathBuf {
     target().join("reports")
 }
 
+/// Returns the last commit that changed more than documents. Uncommitted changes add a suffix.
+pub fn revision() -> String {
+    let git = |arguments: &[&str]| {
+        let mut command = Command::new("git");
+        command.args(arguments).arg("--").args(SOURCES);
+        output(command.current_dir(root()))
+    };
+    let Some(commit) = git(&["log", "-1", "--abbrev=8", "--format=%h"]) else {
+        return "unknown".to_owned();
+    };
+
+    let is_clean = git(&["status", "--porcelain"]).is_some_and(|changes| changes.is_empty());
+    if is_clean {
+        commit
+    } else {
+        commit + "+changed"
+    }
+}
+
+/// Describes this machine.
+pub fn machine() -> String {
+    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    let kernel = output(Command::new("uname").arg("-sr")).unwrap_or_default();
+    // A suffix of the version only names the kernel's build.
+    let kernel = kernel.split('-').next().unwrap_or_default();
+
+    let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let model = processors
+        .lines()
+        .find_map(|line| line.strip_prefix("model name\t: "))
+        .unwrap_or(std::env::consts::ARCH);
+    format!("{cores} cores ({model}), {kernel}")
+}
+
+/// Returns the command that started this task.
+pub fn typed_command() -> String {
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    format!("cargo xtask {}", arguments.join(" "))
+}
+
 /// Copies the table of a benchmark into the manual.
-pub fn publish_table(name: &str, title: &str) -> Result<(), TaskError> {
-    let file = format!("{name}.md");
-    let table = read(&reports().join(&file))?.replace("xtask bench", "xtask bench --profile dist");
-    write(
-        &root().join("docs/benchmarks").join(&file),
-        &format!("# {title}\n\n{table}"),
-    )
+pub fn publish_table(name: &str) -> Result<(), TaskError> {
+    let table = read(&reports().join(format!("{name}.md")))?;
+    rewrite_results(&format!("benchmarks/{name}.md"), |_| table)
 }
 
 /// Copies the table and the plots of a benchmark into the manual.
-pub fn publish_plots(name: &str, title: &str, machine: &str) -> Result<(), TaskError> {
-    let manual = root().join("docs/benchmarks");
+pub fn publish_plots(name: &str) -> Result<(), TaskError> {
     let plots = format!("{name}.svg");
     let table = read(&reports().join(format!("{name}.md")))?;
-    let page = format!(
-        "# {title}\n\n\
-         Measured on {machine}: `cargo xtask bench --profile dist {name}`. [The benchmark's \
-         overview](../../crates/tools/bench/OVERVIEW.md#the-method-of-the-long-measurements) has \
-         the method.\n\n\
-         {table}\n\
-         ![The same figures as plots]({plots})\n"
+    let results = format!(
+        "Measured on {}: `{}`.\n\n{table}\n![The same figures as plots]({plots})\n",
+        machine(),
+        typed_command()
     );
-    write(&manual.join(format!("{name}.md")), &page)?;
-    write(&manual.join(&plots), &read(&reports().join(&plots))?)
+    rewrite_results(&format!("benchmarks/{name}.md"), |_| results)?;
+
+    let published = root().join("docs/benchmarks").join(&plots);
+    write(&published, &read(&reports().join(&plots))?)
 }
 
-/// Updates the row of one part in `docs/acceptance.md`.
-pub fn record(part: &str, passed: usize, total: usize, seconds: f64) -> Result<(), TaskError> {
-    let path = root().join("docs/acceptance.md");
-    let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-    let cells = format!(
-        "{passed} of {total} | {:.0} | {}",
-        seconds / 60.0,
-        &now[..10]
-    );
-    write(&path, &with_row(&read(&path)?, part, &cells))
+/// Replaces the results of a page below `docs`. `update` gets the present results.
+pub fn rewrite_results(page: &str, update: impl FnOnce(&str) -> String) -> Result<(), TaskError> {
+    let path = root().join("docs").join(page);
+    write(&path, &with_results(&read(&path)?, update))
 }
 
-/// Replaces a row of the table at the end of a page. The newest row comes last.
-fn with_row(page: &str, part: &str, cells: &str) -> String {
-    let key = format!("| `{part}` |");
-    let kept: Vec<_> = page
-        .lines()
-        .filter(|line| !line.starts_with(&key))
-        .collect();
-    format!("{}\n{key} {cells} |\n", kept.join("\n"))
+fn with_results(page: &str, update: impl FnOnce(&str) -> String) -> String {
+    let (introduction, results) = page.split_once(RESULTS_HEADING).unwrap_or((page, ""));
+    format!("{introduction}{RESULTS_HEADING}\n{}", update(results))
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_new_result_replaces_only_its_row() {
+    fn new_results_keep_the_introduction() {
         assert_eq!(
-            super::with_row("text\n| `a` | 1 |\n| `ab` | 2 |\n", "a", "3"),
-            "text\n| `ab` | 2 |\n| `a` | 3 |\n"
+            super::with_results("# A\n\n## Results\n\nold\n", |_| "new\n".to_owned()),
+            "# A\n\n## Results\n\nnew\n"
         );
     }
 }

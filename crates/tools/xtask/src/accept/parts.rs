@@ -3,11 +3,9 @@
 use crate::drills::{self, Drill};
 use crate::error::TaskError;
 use crate::folders::target;
-use crate::prerequisites::lab;
 use crate::run::cargo;
 use crate::simulate::{timed_sweep, unused_seed};
 use crate::test::nextest;
-use crate::tools::found;
 use clap::ValueEnum;
 use std::path::Path;
 use std::process::Command;
@@ -36,6 +34,10 @@ pub enum Part {
     Packages,
     /// The drills of the most common failures, in a lab and on loopback addresses
     CoreDrills,
+    /// The core drills with the default timing profile, `wan`
+    WanDrills,
+    /// The core drills with the timing profile `region`
+    RegionDrills,
     /// The drills with a provider
     ProviderDrills,
     /// The further drills that need a lab
@@ -108,7 +110,7 @@ const ROUNDS: &str = "TWINSITE_ROUNDS";
 const TEST_GROUPS: [TestGroup; 21] = [
     once(Part::Address, &["address"], 3),
     once(Part::Address, &["address::kept"], 11),
-    once(Part::Address, &[NEEDS_OPTIMISED_PROGRAM], 2),
+    once(Part::Address, &["address::kept::cost"], 2),
     TestGroup {
         part: Part::Cluster,
         modules: &["cluster"],
@@ -162,9 +164,6 @@ const TEST_GROUPS: [TestGroup; 21] = [
     once(Part::Packages, &["operation::playbooks"], 2),
     once(Part::Packages, &["operation::lifecycle"], 12),
 ];
-
-/// These tests measure the program's speed, so they get the build that users get.
-pub const NEEDS_OPTIMISED_PROGRAM: &str = "address::kept::cost";
 
 /// These tests run in simulated time.
 const SIMULATED: &str = "package(/^twinsite-(controller|sim)$/)";
@@ -220,9 +219,12 @@ impl Part {
     pub fn jobs(self, counts: Counts, program: &Path) -> Result<Vec<Job>, TaskError> {
         Ok(match self {
             Self::Crates => crate_tests(counts),
-            Self::CoreDrills | Self::ProviderDrills | Self::LabDrills | Self::OtherDrills => {
-                drill_jobs(self, possible_drills(self)?, counts, program)
-            }
+            Self::CoreDrills
+            | Self::WanDrills
+            | Self::RegionDrills
+            | Self::ProviderDrills
+            | Self::LabDrills
+            | Self::OtherDrills => drill_jobs(self, drills::all()?, counts, program),
             Self::Fuzz => fuzzing(counts),
             Self::Models => {
                 let mut command =
@@ -344,26 +346,20 @@ fn fuzzing(counts: Counts) -> Vec<Job> {
     vec![decoders, readers]
 }
 
-/// Returns the drills that can run on this machine.
-fn possible_drills(part: Part) -> Result<Vec<Drill>, TaskError> {
-    let redis = found("redis-server");
-    let lab = lab();
-    if let Err(why) = &lab {
-        anstream::println!(
-            "{}: using loopback addresses, and skipping the drills of a lab: {why}",
-            part.name()
-        );
-    }
-    let mut drills = drills::all()?;
-    drills.retain(|drill| (redis || !drill.needs_redis) && (lab.is_ok() || !drill.needs_lab));
-    Ok(drills)
-}
-
 /// Runs each drill of a part as an operator would. A core drill also runs in the demo, without
 /// Redis if it can.
 fn drill_jobs(part: Part, drills: Vec<Drill>, counts: Counts, program: &Path) -> Vec<Job> {
+    let (selected, profile) = match part {
+        Part::WanDrills => (Part::CoreDrills, "wan"),
+        Part::RegionDrills => (Part::CoreDrills, "region"),
+        _ => (part, "lan"),
+    };
+
     let mut jobs = Vec::new();
-    for drill in drills.into_iter().filter(|drill| part_of(drill) == part) {
+    for drill in drills
+        .into_iter()
+        .filter(|drill| part_of(drill) == selected)
+    {
         let job = |item, command, runs| Job {
             item,
             command,
@@ -373,7 +369,7 @@ fn drill_jobs(part: Part, drills: Vec<Drill>, counts: Counts, program: &Path) ->
         let runs = runs_of(&drill, counts);
         jobs.push(job(
             drill.name.clone(),
-            drill.as_operator(program, runs),
+            drill.as_operator(program, profile, runs),
             runs,
         ));
 
@@ -381,7 +377,7 @@ fn drill_jobs(part: Part, drills: Vec<Drill>, counts: Counts, program: &Path) ->
             let runs = counts.pick(1, runs);
             jobs.push(job(
                 format!("{}, in the demo", drill.name),
-                drill.in_demo(program, runs),
+                drill.in_demo(program, profile, runs),
                 runs,
             ));
         }
@@ -437,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_takes_20_minutes_at_most_and_all_190() {
+    fn a_part_takes_20_minutes_at_most_and_all_205() {
         for part in Part::value_variants() {
             assert!(
                 expected(*part) <= Duration::from_mins(20),
@@ -447,7 +443,7 @@ mod tests {
             );
         }
         let total: Duration = Part::value_variants().iter().copied().map(expected).sum();
-        assert!(total <= Duration::from_mins(190), "{total:?}");
+        assert!(total <= Duration::from_mins(205), "{total:?}");
     }
 
     #[test]
