@@ -6297,7 +6297,7 @@ pub struct TestDelivery {
     #[prost(string, tag = "2")]
     pub error: ::prost::alloc::string::String,
 }
-/// Whether a cluster can bear a timing profile.
+/// Whether a cluster supports a timing profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ProfileFit {

@@ -48,7 +48,7 @@ pub enum Profile {
     Lan,
     /// For sites up to about 20 ms apart; replaces a silent host within a second.
     Region,
-    /// For sites on a wide-area network; tolerates a live migration of 2 to 3 s.
+    /// For sites on a wide-area network; tolerates a pause of less than 2.7 s.
     #[default]
     Wan,
 }

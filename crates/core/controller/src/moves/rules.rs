@@ -319,7 +319,7 @@ fn breaker_closed(
     } else {
         (
             true,
-            format!("{detail}; the limit does not apply to an owner that is gone"),
+            format!("{detail}; the limit does not apply to an owner that serves no client"),
         )
     }
 }

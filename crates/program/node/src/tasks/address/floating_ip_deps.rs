@@ -147,8 +147,8 @@ pub(crate) fn routed_deps(
     }
 }
 
-/// Decides which connections a node serves at a routed address. See the rule "Quorum is
-/// three-valued" in `docs/explanation/how-it-works.md`.
+/// Decides which connections a node serves at a routed address. See
+/// `docs/explanation/safety.md#supporting-rules`.
 fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
     match (quorum, policy) {
         (Quorum::Known, Some(_)) | (Quorum::Unknown, Some(OnQuorumUnknown::ServeFrozen)) => {
