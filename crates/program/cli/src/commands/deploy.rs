@@ -60,8 +60,8 @@ The command runs `ssh` with the IP address of each node's `peer` in cluster.toml
 all hosts before it changes any host, and updates running nodes one at a time. To change the
 cluster.toml of a running cluster, use `twinsite apply`.")]
 pub struct DeployArguments {
-    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
-    /// cluster folder in the current directory]
+    /// Cluster folder that `twinsite init` created; if ./meet does not exist, the command looks for
+    /// a single cluster folder in the current directory [default: meet]
     #[arg(
         long,
         value_name = "FOLDER",

@@ -25,8 +25,8 @@ pub struct BackupArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
-    /// cluster folder in the current directory]
+    /// Cluster folder that `twinsite init` created; if ./meet does not exist, the command looks for
+    /// a single cluster folder in the current directory [default: meet]
     #[arg(
         long,
         value_name = "FOLDER",
@@ -46,8 +46,8 @@ Use this command only if all hosts have lost their data. If a host still has its
 generation number, so that Redis and the meeting instances accept it as newer than the lost
 cluster.")]
 pub struct RestoreArguments {
-    /// Cluster folder as the last `twinsite backup` left it [default: ./meet if it exists, else the
-    /// only cluster folder in the current directory]
+    /// Cluster folder as the last `twinsite backup` left it; if ./meet does not exist, the command
+    /// looks for a single cluster folder in the current directory [default: meet]
     #[arg(
         long,
         value_name = "FOLDER",

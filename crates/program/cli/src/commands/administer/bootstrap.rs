@@ -169,8 +169,8 @@ pub struct InviteArguments {
     /// Node to invite, as named in `cluster.toml`
     #[arg(value_name = "NODE")]
     pub node: NodeName,
-    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
-    /// cluster folder in the current directory]
+    /// Cluster folder that `twinsite init` created; if ./meet does not exist, the command looks for
+    /// a single cluster folder in the current directory [default: meet]
     #[arg(
         long,
         value_name = "FOLDER",

@@ -51,8 +51,8 @@ pub struct RenewArguments {
     /// Renew only the certificates of these nodes and users
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
-    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
-    /// cluster folder in the current directory]
+    /// Cluster folder that `twinsite init` created; if ./meet does not exist, the command looks for
+    /// a single cluster folder in the current directory [default: meet]
     #[arg(
         long,
         value_name = "FOLDER",
@@ -119,8 +119,8 @@ pub struct CertifyArguments {
     /// Role that sets the certificate's permissions
     #[arg(long, value_name = "viewer|operator|admin")]
     pub role: Role,
-    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
-    /// cluster folder in the current directory]
+    /// Cluster folder that `twinsite init` created; if ./meet does not exist, the command looks for
+    /// a single cluster folder in the current directory [default: meet]
     #[arg(
         long,
         value_name = "FOLDER",

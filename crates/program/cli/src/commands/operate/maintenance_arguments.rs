@@ -137,8 +137,8 @@ pub struct AddArguments {
     /// Routing provider's name for the new host
     #[arg(long, value_name = "NAME", requires = "site")]
     pub server: Option<ServerName>,
-    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
-    /// cluster folder in the current directory]
+    /// Cluster folder that `twinsite init` created; if ./meet does not exist, the command looks for
+    /// a single cluster folder in the current directory [default: meet]
     #[arg(
         long,
         value_name = "FOLDER",
@@ -182,8 +182,8 @@ pub struct ReplaceArguments {
     /// Node whose host is lost
     #[arg(value_name = "NODE")]
     pub node: NodeName,
-    /// Cluster folder that `twinsite init` created [default: ./meet if it exists, else the only
-    /// cluster folder in the current directory]
+    /// Cluster folder that `twinsite init` created; if ./meet does not exist, the command looks for
+    /// a single cluster folder in the current directory [default: meet]
     #[arg(
         long,
         value_name = "FOLDER",
