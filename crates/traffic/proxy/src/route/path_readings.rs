@@ -67,6 +67,7 @@ pub(crate) fn other_targets(input: &MatchInput<'_>, rewrites: &[RewriteSpec]) ->
         paths.extend(split);
     }
 
+    paths.dedup();
     paths
         .into_iter()
         .map(|path| with_path(input.uri, path))

@@ -58,6 +58,15 @@ impl RoutingTable {
             return None;
         };
 
+        // Each reading and its aliases are decoded anew, which costs as much as a search. Beyond
+        // the request's budget, routing rejects the request.
+        let is_affordable = targets
+            .iter()
+            .all(|target| input.memo.may_search(target.path().len()));
+        if !is_affordable {
+            return None;
+        }
+
         // The tests below overwrite the groups of `path_regex`, which the matched route may need.
         let captures = input.memo.captures.take();
         let closed = targets.iter().find_map(|target| {

@@ -316,3 +316,16 @@ async fn a_flag_file_counts_whoever_may_read_it() {
         .unwrap();
     assert_eq!(&ask(proxy.own, &get("/")).await[9..12], "503");
 }
+
+#[tokio::test]
+async fn only_a_long_path_with_many_readings_is_too_costly() {
+    let (proxy, _folder) = serving(ROUTES).await;
+    for (start, length, expected) in [
+        ("/a;b/", 50_000, "200"),
+        ("//host/\\;a/", 8_000, "200"),
+        ("//host/\\;a/", 50_000, "414"),
+    ] {
+        let path = start.to_owned() + &"x".repeat(length);
+        assert_eq!(status(&proxy, &path).await, expected, "{start} {length}");
+    }
+}
