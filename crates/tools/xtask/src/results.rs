@@ -59,7 +59,7 @@ pub fn typed_command() -> String {
 /// Copies the table of a benchmark into the manual.
 pub fn publish_table(name: &str) -> Result<(), TaskError> {
     let table = read(&reports().join(format!("{name}.md")))?;
-    rewrite_results(&format!("benchmarks/{name}.md"), |_| table)
+    publish_benchmark(name, &table)
 }
 
 /// Copies the table and the plots of a benchmark into the manual.
@@ -71,10 +71,20 @@ pub fn publish_plots(name: &str) -> Result<(), TaskError> {
         machine(),
         typed_command()
     );
-    rewrite_results(&format!("benchmarks/{name}.md"), |_| results)?;
+    publish_benchmark(name, &results)?;
 
     let published = root().join("docs/benchmarks").join(&plots);
     write(&published, &read(&reports().join(&plots))?)
+}
+
+/// Replaces the results on a benchmark's page, and names the program that gave them.
+fn publish_benchmark(name: &str, results: &str) -> Result<(), TaskError> {
+    let version = env!("CARGO_PKG_VERSION");
+    let commit = revision();
+
+    rewrite_results(&format!("benchmarks/{name}.md"), |_| {
+        format!("Program: twinsite {version}, built from commit {commit}.\n\n{results}")
+    })
 }
 
 /// Replaces the results of a page below `docs`. `update` gets the present results.
