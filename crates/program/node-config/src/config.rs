@@ -302,7 +302,7 @@ fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
     }
 
     let mut node: NodeConfig = parse_toml(text)
-        .map_err(|diagnostic| FileError::new(path.display(), with_right_file(diagnostic)))?;
+        .map_err(|diagnostic| FileError::new(path.display(), with_right_file(diagnostic, text)))?;
     path.clone_into(&mut node.file);
     let base = path.parent().unwrap_or(Path::new("."));
     absolutize(&mut node, base, service_manager::credentials().as_deref());
@@ -310,11 +310,20 @@ fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
 }
 
 /// Points to `cluster.toml` if a key that is unknown in `node.toml` is one of the specification.
+/// Also recognises the `text` of a `client.toml`, whose keys must stay where they are.
 fn with_right_file(
     mut diagnostic: twinsite_diagnostics::Diagnostic,
+    text: &str,
 ) -> twinsite_diagnostics::Diagnostic {
     if !diagnostic.is_unknown_key {
         return diagnostic;
+    }
+
+    let keys: toml::Table = parse_toml(text).unwrap_or_default();
+    if keys.contains_key("endpoints") && keys.contains_key("cluster") {
+        return twinsite_diagnostics::Diagnostic::new(
+            "this is a client file, which belongs after --client; name a node.toml here",
+        );
     }
 
     let schema = crate::schemas::cluster();
@@ -581,6 +590,13 @@ mod tests {
     use crate::config::*;
     use std::fs;
     use twinsite_fuzz::{corpus, mutated};
+
+    #[test]
+    fn a_client_file_is_not_taken_for_a_faulty_node_file() {
+        let text = "cluster = 'meet'\nendpoints = ['10.1.0.1:7101']";
+        let error = parse_node(Path::new("client.toml"), text).unwrap_err();
+        assert!(error.to_string().contains("a client file"), "{error}");
+    }
 
     #[test]
     fn a_key_of_the_specification_is_sent_to_its_file() {
