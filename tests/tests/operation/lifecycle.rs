@@ -376,6 +376,9 @@ fn a_cluster_outlives_all_its_hosts_by_the_manual() {
         });
         operator.replace(name, address);
         operator.wait_until_healthy();
+
+        // The lost host may have been the owner, and two failovers in an hour open the breaker.
+        operator.field.type_in("twinsite breaker reset");
     }
     operator.verify("the first hosts replaced", "wit-1");
 
