@@ -1,8 +1,8 @@
 //! Drills on a production cluster: planned moves, probed from outside. Limits abort the drill, and
 //! the return phase always runs.
 //!
-//! A live drill injects no faults. [`admissible`] lists the forbidden parts of a scenario,
-//! [`prepare`] checks the guards and builds a preview, and [`run`] executes the drill. The node
+//! A live drill injects no faults. [`admissible()`] lists the forbidden parts of a scenario,
+//! [`prepare`] checks the guards and builds a preview, and [`run()`] executes the drill. The node
 //! that runs a drill calls the cluster as an operator does, so every safety rule applies. The
 //! cluster handles a real failure during the drill as usual. The drill then only lifts its own
 //! pause and leaves the address where the cluster has put it.

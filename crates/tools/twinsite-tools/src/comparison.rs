@@ -11,7 +11,7 @@
 //! sample meeting server responds; for twinsite, the node's own page.
 //!
 //! A new connection starts every 2 ms and times out after
-//! [`CONNECT_TIMEOUT`](twinsite_drill::http_client::CONNECT_PATIENCE). A SYN is retransmitted only
+//! [`CONNECT_TIMEOUT`](twinsite_drill::http_client::CONNECT_TIMEOUT). A SYN is retransmitted only
 //! after a second, but that cannot hide a recovery, because the next connection finds it 2 ms
 //! later.
 //!
