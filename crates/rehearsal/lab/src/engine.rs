@@ -13,6 +13,7 @@ mod faults;
 mod health;
 mod hosts;
 mod journal;
+mod leader;
 pub mod liveness;
 mod operator_view;
 mod perform;
@@ -98,7 +99,7 @@ pub async fn make_ready(
 ) -> Result<ClusterStatus, EngineError> {
     backend.wait_healthy(timeout).await?;
     let healthy = wait_healthy(backend, api, timeout).await?;
-    run::arrange_leader(leader, api, backend.layout(), healthy).await
+    leader::arrange_leader(leader, api, backend.layout(), healthy).await
 }
 
 /// Runs a scenario on a running cluster. Unless this returns an error, the cluster is healthy

@@ -2,6 +2,7 @@
 
 use super::health::wait_healthy;
 use super::journal::Journal;
+use super::leader::arrange_leader;
 use super::liveness::History;
 use super::roles::Roles;
 use super::store_follower::StoreFollower;
@@ -19,12 +20,9 @@ use twinsite_drill::audit::reporting::OperatorView;
 use twinsite_drill::cluster_api::{ClusterApi, ClusterStatus};
 use twinsite_drill::measure::Recorder;
 use twinsite_drill::scenario::topology::NetworkMode;
-use twinsite_drill::scenario::{Condition, LeaderRequirement, Scenario};
-use twinsite_model::spec::NodeKind;
+use twinsite_drill::scenario::{Condition, Scenario};
 use twinsite_model::{ClusterSpec, Timing};
 
-/// Timeout for a leadership transfer.
-const LEADER_MAX: Duration = Duration::from_secs(15);
 /// How long the undisturbed cluster is observed before the first step.
 pub(super) const QUIET_BEFORE: Duration = Duration::from_millis(300);
 /// Interval between checks for exited processes during pauses.
@@ -195,64 +193,6 @@ impl<'a> Run<'a> {
                 Ok(answer) => return answer,
                 Err(_) => self.tend(),
             }
-        }
-    }
-}
-
-pub(super) async fn arrange_leader(
-    place: LeaderRequirement,
-    api: &dyn ClusterApi,
-    layout: &Layout,
-    mut status: ClusterStatus,
-) -> Result<ClusterStatus, EngineError> {
-    let deadline = Instant::now() + LEADER_MAX;
-    loop {
-        let owner_site = status
-            .owner
-            .as_ref()
-            .and_then(|(owner, _)| layout.node(owner))
-            .map(|node| &node.site);
-        let fits = |name: &twinsite_model::NodeName| {
-            let Some(node) = layout.node(name) else {
-                return false;
-            };
-
-            match place {
-                LeaderRequirement::Any => true,
-                LeaderRequirement::AwayFromOwnerSite => Some(&node.site) != owner_site,
-                LeaderRequirement::AtOwnerSite => Some(&node.site) == owner_site,
-                LeaderRequirement::Owner => status
-                    .owner
-                    .as_ref()
-                    .is_some_and(|(owner, _)| owner == name),
-                LeaderRequirement::Witness => node.kind == NodeKind::Witness,
-            }
-        };
-        if status.leader.as_ref().is_some_and(&fits) {
-            return Ok(status);
-        }
-
-        let target = layout
-            .nodes
-            .iter()
-            .map(|node| &node.name)
-            .find(|name| fits(name));
-        let refused = match target {
-            Some(target) => api.lead(target).await.err().map(|error| error.to_string()),
-            None => Some("there is no such node".to_owned()),
-        };
-
-        sleep(Duration::from_millis(100)).await;
-        status = api.status().await.unwrap_or(status);
-        if Instant::now() > deadline {
-            let leader = status
-                .leader
-                .as_ref()
-                .map_or_else(|| "nobody".to_owned(), ToString::to_string);
-            let why = refused.map(|why| format!(" ({why})")).unwrap_or_default();
-            return Err(EngineError::Guard(format!(
-                "guards.leader: {leader} leads, and the leadership could not be transferred{why}"
-            )));
         }
     }
 }
