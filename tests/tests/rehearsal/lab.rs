@@ -22,6 +22,9 @@ fn an_address_moves_between_hosts() {
     let run = &report["runs"][0];
     assert_ne!(run["owner_before"], run["owner_after"], "{report:#}");
 
+    // The drill first watches a node of the site that it then isolates.
+    assert!(run["phases_ms"]["detect"].is_u64(), "{report:#}");
+
     // Every serving host was probed, and both owners answered in turn.
     let hosts = run["answering"]["hosts"].as_array().unwrap();
     assert!(

@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use twinsite_api::v1::r#move::To;
 use twinsite_api::{Client, WatchMessage, convert, v1};
 use twinsite_model::{
@@ -15,6 +16,8 @@ use twinsite_model::{
 
 /// Maximum number of events queued for the drill.
 const QUEUE: usize = 4_096;
+/// Timeout for each stored change that a node sends.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The cluster's API, as drills use it.
 #[derive(Clone)]
@@ -57,6 +60,33 @@ impl DrillApi {
     /// Fetches the current state and the leader's view of health.
     async fn answer(&self) -> Result<v1::GetStateResponse, ClusterApiError> {
         self.client.state().await.map_err(refused)
+    }
+
+    /// Returns the events of a message, without those of the second entrances.
+    fn events_of(&self, message: WatchMessage) -> Vec<DrillEvent> {
+        let WatchMessage::Change {
+            revision,
+            at,
+            events,
+        } = message
+        else {
+            return Vec::new();
+        };
+
+        let is_own = |event: &Event| {
+            event
+                .floating_ip()
+                .is_none_or(|ip| !self.entrances.contains(ip))
+        };
+        events
+            .into_iter()
+            .filter(is_own)
+            .map(|event| DrillEvent {
+                revision,
+                at,
+                event,
+            })
+            .collect()
     }
 
     fn named(&self) -> Option<String> {
@@ -221,37 +251,39 @@ impl ClusterApi for DrillApi {
                 .map_err(refused)?;
 
             let (sender, receiver) = mpsc::channel(QUEUE);
-            let entrances = self.entrances.clone();
-            let is_own =
-                move |event: &Event| event.floating_ip().is_none_or(|ip| !entrances.contains(ip));
-
+            let api = self.clone();
             tokio::spawn(async move {
                 while let Some(message) = messages.recv().await {
-                    let WatchMessage::Change {
-                        revision,
-                        at,
-                        events,
-                    } = message
-                    else {
-                        continue;
-                    };
-
-                    for event in events.into_iter().filter(&is_own) {
-                        if sender
-                            .send(DrillEvent {
-                                revision,
-                                at,
-                                event,
-                            })
-                            .await
-                            .is_err()
-                        {
+                    for event in api.events_of(message) {
+                        if sender.send(event).await.is_err() {
                             return;
                         }
                     }
                 }
             });
             Ok(receiver)
+        })
+    }
+
+    fn events_between(
+        &self,
+        after: Revision,
+        last: Revision,
+    ) -> BoxFuture<'_, Result<Vec<DrillEvent>, ClusterApiError>> {
+        Box::pin(async move {
+            let mut messages = self.client.watch(Some(after)).await.map_err(refused)?;
+
+            // A node sends its stored changes first, so any other message marks their end.
+            let mut events = Vec::new();
+            while let Ok(Some(message)) = timeout(REPLAY_TIMEOUT, messages.recv()).await
+                && let WatchMessage::Change { revision, .. } = message
+            {
+                events.extend(self.events_of(message));
+                if revision >= last {
+                    break;
+                }
+            }
+            Ok(events)
         })
     }
 

@@ -77,6 +77,13 @@ pub trait ClusterApi: Send + Sync {
     /// only when no node is reachable.
     fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<DrillEvent>, ClusterApiError>>;
 
+    /// Returns the changes after the revision `after`, up to and including the revision `last`.
+    fn events_between(
+        &self,
+        after: Revision,
+        last: Revision,
+    ) -> BoxFuture<'_, Result<Vec<DrillEvent>, ClusterApiError>>;
+
     /// Begins a planned move to the best node of a site.
     fn switchover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>>;
 

@@ -98,7 +98,6 @@ impl Run<'_> {
         self.pause(QUIET_BEFORE).await;
         let fault = Instant::now();
         let fault_wall = wall_now();
-        let journal_before = self.journal.items().len();
         self.perform_steps().await;
 
         if !self.is_aborted() {
@@ -110,6 +109,14 @@ impl Run<'_> {
         self.pause(self.scenario.observe.hold.0).await;
         let observed_at = Instant::now();
         let after = self.status().await;
+        let mut events = match &after {
+            Some(after) => {
+                self.journal
+                    .items_until(self.api, &self.before, after)
+                    .await
+            }
+            None => self.journal.items(),
+        };
         let aborted = self.is_aborted();
         if aborted {
             self.record_action("aborted".to_owned());
@@ -118,7 +125,7 @@ impl Run<'_> {
         let expectations = if aborted {
             Vec::new()
         } else {
-            self.check_outcome(after.as_ref())
+            self.check_outcome(after.as_ref(), &events)
         };
         let settled_site = self.owner_site(after.as_ref());
         let silent_sites = self.sites_without_nodes();
@@ -134,8 +141,7 @@ impl Run<'_> {
                 &silent_sites,
             ),
         ];
-        let journal = self.journal.items();
-        let of_fault = journal.get(journal_before..).unwrap_or_default().to_vec();
+        events.retain(|event| event.at >= fault_wall);
         self.abort = CancellationToken::new();
         let healed_at = self.way_back().await?;
         if let Some(healed_at) = healed_at {
@@ -197,7 +203,7 @@ impl Run<'_> {
             .transpose()
             .map_err(super::BackendError::new)?;
         let answering = probing.map(|probing| who_answered(&probing, observed));
-        let mut timeline = timeline(&layout, &seen, fault, fault_wall, &actions, &of_fault);
+        let mut timeline = timeline(&layout, &seen, fault, fault_wall, &actions, &events);
         if let Some(answering) = &answering {
             audit.take_hosts(answering, fault);
             let entry = |(at, what)| TimelineEntry {
@@ -209,7 +215,7 @@ impl Run<'_> {
             timeline.sort_by_key(|entry| entry.at_ms);
         }
         let mut spans = spans::of_clients(&seen, observed, |at| since(fault, at));
-        spans.phases = phases::spans(&of_fault, fault_wall);
+        spans.phases = phases::spans(&events, fault_wall);
         let report = RunReport {
             run: number,
             gap_ms: super::GapMs {
@@ -419,14 +425,18 @@ impl Run<'_> {
         self.backend.rebuild().await.map_err(EngineError::from)
     }
 
-    fn check_outcome(&mut self, after: Option<&ClusterStatus>) -> Vec<Check> {
+    fn check_outcome(
+        &mut self,
+        after: Option<&ClusterStatus>,
+        events: &[DrillEvent],
+    ) -> Vec<Check> {
         let Some(after) = after else {
             self.broken
                 .push("cannot query the cluster for its final state".to_owned());
             return Vec::new();
         };
 
-        let moves = twinsite_drill::report::verdict::moves(&self.journal.items());
+        let moves = twinsite_drill::report::verdict::moves(events);
         let mut checks = twinsite_drill::report::verdict::expectations(
             &self.scenario.expect,
             |node| self.layout.node(node).map(|node| &node.site),

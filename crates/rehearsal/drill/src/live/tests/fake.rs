@@ -258,6 +258,14 @@ impl ClusterApi for FakeLiveCluster {
         Box::pin(async move { Ok(receiver) })
     }
 
+    fn events_between(
+        &self,
+        _: Revision,
+        _: Revision,
+    ) -> BoxFuture<'_, Result<Vec<DrillEvent>, ClusterApiError>> {
+        panic!("the watch of this fake never lags")
+    }
+
     fn switchover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async move {
             self.ask(format!("switchover {to}"))?;

@@ -448,6 +448,14 @@ impl ClusterApi for FakeCluster {
         Box::pin(async { Ok(receiver) })
     }
 
+    fn events_between(
+        &self,
+        _: Revision,
+        _: Revision,
+    ) -> BoxFuture<'_, Result<Vec<DrillEvent>, ClusterApiError>> {
+        panic!("the watch of this fake never lags")
+    }
+
     fn switchover<'a>(&'a self, _: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         let refused = ClusterApiError {
             message: "target-healthy: no healthy upstream".to_owned(),
