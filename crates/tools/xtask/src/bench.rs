@@ -46,7 +46,7 @@ impl BuildProfile {
         }
 
         anstream::eprintln!(
-            "building with `dist`; with its training, that takes about 40 min on two cores"
+            "building with `dist`; with its training, that takes over an hour on two cores"
         );
         build_tool("twinsite-tools")?;
         build_tool("twinsite-bench")?;
