@@ -22,6 +22,7 @@ use crate::supervise::record_task_progress;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -204,15 +205,26 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
         };
         let wanted = desired_announcement(&state, &seen)?;
 
-        // The owner is the first to know that its lease has expired, and withdraws the address from
-        // the files that the site's nodes share. An older probe of this node must not undo that.
-        let is_quorum_overdue = quorum_age > lease / 2;
-        let rests_on_probe = spec.first_entrances().any(|ip| {
-            ip.address == wanted.address && !ip.provider.is_routed() && held(&ip.name).is_none()
-        });
-        let may_undo_withdrawal = is_quorum_overdue && rests_on_probe && delivered == Some(wanted);
-        (!may_undo_withdrawal).then_some(wanted)
+        let is_repetition = delivered == Some(wanted);
+        let must_wait = is_repetition && may_be_withdrawn(spec, wanted.address, held, quorum_age);
+        (!must_wait).then_some(wanted)
     }
+}
+
+/// Whether another node of this site may have withdrawn the address from their shared files. The
+/// owner is the first to know that its lease has expired. An older probe of this node must not undo
+/// the withdrawal.
+fn may_be_withdrawn(
+    spec: &ClusterSpec,
+    address: IpAddr,
+    held: impl Fn(&FloatingIpName) -> Option<Token>,
+    quorum_age: Duration,
+) -> bool {
+    let is_quorum_overdue = quorum_age > spec.timing().lease / 2;
+    let rests_on_probe = spec
+        .first_entrances()
+        .any(|ip| ip.address == address && !ip.provider.is_routed() && held(&ip.name).is_none());
+    is_quorum_overdue && rests_on_probe
 }
 
 /// This node's observations of the floating IPs.

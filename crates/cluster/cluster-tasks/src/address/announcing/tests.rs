@@ -341,3 +341,26 @@ fn announcements_are_ordered_across_addresses() {
         .is_err()
     );
 }
+
+#[test]
+fn only_a_probe_without_a_recent_quorum_may_undo_a_withdrawal() {
+    let mut spec = spec();
+    spec.floating_ips[0].provider = ProviderKind::Netlink;
+    spec.floating_ips[1].provider = ProviderKind::Ovh;
+    let leased = spec.floating_ips[0].address;
+    let routed = spec.floating_ips[1].address;
+    let of_site = "192.0.2.77".parse().unwrap();
+
+    let as_owner = |_: &FloatingIpName| Some(Token::new(1, 1));
+    let as_standby = |_: &FloatingIpName| None;
+    let recent = spec.timing().lease / 4;
+    let overdue = spec.timing().lease * 3 / 4;
+
+    assert!(may_be_withdrawn(&spec, leased, as_standby, overdue));
+
+    // In these cases the node must still repair a file that someone has changed.
+    assert!(!may_be_withdrawn(&spec, leased, as_standby, recent));
+    assert!(!may_be_withdrawn(&spec, leased, as_owner, overdue));
+    assert!(!may_be_withdrawn(&spec, routed, as_standby, overdue));
+    assert!(!may_be_withdrawn(&spec, of_site, as_standby, overdue));
+}
