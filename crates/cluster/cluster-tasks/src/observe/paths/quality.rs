@@ -16,7 +16,7 @@ pub const PATH_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of probes that are remembered.
 const WINDOW: usize = 8;
 /// Number of failures in the window that make a path bad. A loss of 1 % reaches it about once in
-/// ten days.
+/// several days.
 const FAILURES_MIN: usize = 4;
 /// Number of successes in a row that end a loss.
 const SUCCESSES_MIN: usize = 3;
@@ -47,6 +47,14 @@ pub enum ProbeOutcome {
     Complete,
 }
 
+impl ProbeOutcome {
+    /// Returns the outcome of two simultaneous probes. If they disagree, some packets pass and
+    /// others are lost.
+    fn combined_with(self, other: Self) -> Self {
+        if self == other { self } else { Self::Connected }
+    }
+}
+
 /// Probes one path until it is dropped, and publishes its quality after each probe.
 pub(super) async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>(
     interval: impl Fn() -> Duration,
@@ -54,14 +62,20 @@ pub(super) async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>
     publish: impl Fn(PathQuality),
 ) {
     let mut history = ProbeHistory::default();
+    let mut large = ProbeOutcome::Complete;
     loop {
         let began = M::boot_now();
-        let outcome = if history.is_in_doubt() {
-            // A second handshake distinguishes heavy loss from silence sooner.
-            let (large, small) = tokio::join!(send(ProbeSize::Large), send(ProbeSize::Small));
-            large.max(small.min(ProbeOutcome::Connected))
+
+        // A second handshake distinguishes heavy loss from silence and from recovery sooner. It is
+        // not sent after a success, or a rate limit could keep a repaired path in doubt.
+        let needs_second_handshake = history.is_in_doubt() && large != ProbeOutcome::Complete;
+        let outcome = if needs_second_handshake {
+            let small;
+            (large, small) = tokio::join!(send(ProbeSize::Large), send(ProbeSize::Small));
+            large.combined_with(small)
         } else {
-            send(ProbeSize::Large).await
+            large = send(ProbeSize::Large).await;
+            large
         };
         publish(history.record(outcome));
 
@@ -167,25 +181,74 @@ impl ProbeHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use parking_lot::Mutex;
+    use twinsite_consensus::{AsyncRuntime, TokioRuntime};
 
-    /// Returns the first letter of the quality after each outcome: `+` complete, `c` connected, `-`
-    /// unconnected. `n` stands for never reached, and `~` for unsteady.
-    fn qualities(outcomes: &str) -> String {
-        let mut history = ProbeHistory::default();
-        let outcome = |letter| match letter {
+    /// `+` is complete, `c` connected, and `-` unconnected.
+    fn outcome(letter: char) -> ProbeOutcome {
+        match letter {
             '+' => ProbeOutcome::Complete,
             'c' => ProbeOutcome::Connected,
             _ => ProbeOutcome::Unconnected,
-        };
-        let initial = |quality| match quality {
+        }
+    }
+
+    /// Returns the first letter of a quality. `n` stands for never reached, and `~` for unsteady.
+    fn initial(quality: PathQuality) -> &'static str {
+        match quality {
             PathQuality::Unreached => "n",
             PathQuality::Unsteady => "~",
             other => &other.as_str()[..1],
-        };
+        }
+    }
+
+    /// Returns the quality after each outcome.
+    fn qualities(outcomes: &str) -> String {
+        let mut history = ProbeHistory::default();
         outcomes
             .chars()
             .map(|letter| initial(history.record(outcome(letter))))
             .collect()
+    }
+
+    /// Probes a path that loses all additional handshakes, and returns the first letter of each
+    /// quality. `large` has the outcomes of the large probes.
+    async fn qualities_without_second_handshakes(large: &str) -> String {
+        let outcomes = Mutex::new(large.chars().map(outcome));
+        let send = |size| {
+            let outcome = match size {
+                ProbeSize::Large => outcomes.lock().next(),
+                ProbeSize::Small => Some(ProbeOutcome::Unconnected),
+            };
+            async move {
+                match outcome {
+                    Some(outcome) => outcome,
+                    None => std::future::pending().await,
+                }
+            }
+        };
+
+        let published = Mutex::new(String::new());
+        let publish = |quality| published.lock().push_str(initial(quality));
+        let probing = probe_path::<TokioRuntime, _>(|| PATH_PROBE_INTERVAL, send, publish);
+        let _never_ends = TokioRuntime::timeout(Duration::from_mins(1), probing).await;
+        published.into_inner()
+    }
+
+    /// At a loss of 40 %, every fifth large probe succeeds.
+    #[tokio::test(start_paused = true)]
+    async fn a_lucky_probe_does_not_hide_a_lost_handshake() {
+        let beginning = qualities_without_second_handshakes("+-+-+").await;
+        assert_eq!(beginning, "guuul");
+
+        let lasting = qualities_without_second_handshakes("+cccc+++-").await;
+        assert_eq!(lasting, "guuulllll");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_path_recovers_although_a_rate_limit_drops_second_handshakes() {
+        let qualities = qualities_without_second_handshakes("+cccc++++").await;
+        assert_eq!(qualities, "guuullllg");
     }
 
     #[test]
