@@ -48,7 +48,11 @@ fn ours(sent: &[u8]) -> Option<ParsedResponse> {
 /// Parses with hyper's client.
 async fn theirs(sent: &[u8]) -> Option<ParsedResponse> {
     let (here, mut there) = tokio::io::duplex(64 * 1024);
-    let (mut sender, connection) = http1::handshake(TokioIo::new(here)).await.ok()?;
+    let (mut sender, connection) = http1::Builder::new()
+        .max_headers(head::HEADERS_MAX)
+        .handshake(TokioIo::new(here))
+        .await
+        .ok()?;
     let talk = async {
         let answered = sender.send_request(Request::new(Empty::<Bytes>::new()));
         let server = async {
@@ -148,6 +152,16 @@ mod tests {
         ) {
             check_response(&sent);
         }
+    }
+
+    /// By default, hyper accepts only 100 headers.
+    #[test]
+    fn both_readers_accept_the_largest_number_of_headers() {
+        let headers = "A: 1\r\n".repeat(head::HEADERS_MAX);
+        let response = format!("HTTP/1.1 200 OK\r\n{headers}\r\n");
+
+        assert!(ours(response.as_bytes()).is_some());
+        check_response(response.as_bytes());
     }
 
     #[test]

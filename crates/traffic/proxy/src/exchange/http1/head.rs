@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Number of headers that are parsed without an allocation.
 const HEADERS_USUAL: usize = 100;
 /// Maximum number of headers.
-const HEADERS_MAX: usize = 1_000;
+pub(super) const HEADERS_MAX: usize = 1_000;
 
 /// A response head without its hop-by-hop headers.
 #[derive(Debug)]
