@@ -30,7 +30,11 @@ app.get('/visit', (request, response, next) => {
   request.session.save((error) => (error ? next(error) : response.json({ visits: request.session.visits })));
 });
 // eslint-disable-next-line no-unused-vars -- express knows a handler of errors by its four arguments
-app.use((error, request, response, next) => response.status(503).json({ error: String(error.message) }));
+app.use((error, request, response, next) => {
+  // express-session also reports a command that fails after the response. A second response would close the connection.
+  if (response.headersSent) return;
+  response.status(503).json({ error: String(error.message) });
+});
 
 const server = app.listen(0, '127.0.0.1', () => console.log(`listening ${server.address().port}`));
 process.stdin.resume();
