@@ -21,6 +21,8 @@ use twinsite_model::{FloatingIpName, NodeId, State};
 
 /// Time for which a reload waits for the end of a move.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for which a reload waits until the addresses of the previous process are assigned again.
+const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(10);
 const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why a node does not reload.
@@ -43,6 +45,13 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
     context: &NodeContext<M, P>,
     traffic: Option<&ClientTraffic>,
 ) -> Result<Arc<State>, ReloadRefusal> {
+    // If this process stopped just as it inherits a routed address, the leader would give the
+    // address to another host. A timeout is no refusal, because the reload may repair this node.
+    let deadline = M::boot_now() + SUCCESSION_TIMEOUT;
+    while previous_process_is_owner(context) && M::boot_now() < deadline {
+        M::sleep(MOVE_POLL_INTERVAL).await;
+    }
+
     // The handovers depend on which addresses this node owns, and a move may change that.
     // `boot_now` reads a monotonic clock.
     let deadline = M::boot_now() + MOVE_TIMEOUT;
@@ -81,6 +90,13 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
     }
 
     Ok(state)
+}
+
+/// Whether an address is still assigned to an earlier process of this node.
+fn previous_process_is_owner<M: NodeRuntime, P: PeerRpc>(context: &NodeContext<M, P>) -> bool {
+    let state = context.raft.state();
+    let mut owners = state.floating_ips.keys().filter_map(|ip| state.owner(ip));
+    owners.any(|owner| owner.node == context.me && owner.incarnation < context.incarnation)
 }
 
 fn moving_address(state: &State) -> Option<&FloatingIpName> {

@@ -51,55 +51,10 @@ struct MaintenanceRun {
 
 /// Executes the seed's run of this kind, if it has one.
 pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
-    let binds_nothing = run.mistake == Some(SeededBug::KeptSocketNotBound);
     (run.mistake.is_some_and(SeededBug::is_about_handovers)
         || run.mistake.is_none() && run.seed % SEEDS_PER_RUN == 1)
         .then(|| {
-            let mut cluster = SimulationRun::begin_with(run, |plan| {
-                *plan = Plan {
-                    managed: None,
-                    lasting: None,
-                    ..plan.clone()
-                }
-                .without_random_failures();
-
-                // A drain must be long enough for a handover, as the default is.
-                Arc::make_mut(&mut plan.spec).policy.drain_timeout =
-                    PolicySpec::default().drain_timeout;
-
-                // The model is that of `netlink`, and a loopback address has no relay.
-                let ips = Arc::make_mut(&mut plan.spec).floating_ips.iter_mut();
-                for (ip, number) in ips.zip(10..) {
-                    ip.address = [203, 0, 113, number].into();
-                    if !ip.provider.is_routed() {
-                        ip.provider = ProviderKind::Netlink;
-                        ip.interface = InterfaceName::new("eth0").ok();
-                    }
-                }
-            });
-
-            let net = cluster.net.clone();
-            let provider = cluster.provider.clone();
-            let lag = draw_lag(&mut cluster);
-            cluster.clients = Some(Clients::new(
-                &cluster.plan.spec,
-                net,
-                provider,
-                lag,
-                binds_nothing,
-            ));
-
-            let timeout = nanos(relay_timeout(&cluster.plan.spec.timing()));
-            let patience =
-                timeout + 10 * (cluster.plan.network_conditions.delay_max + nanos(lag)) + 300 * MS;
-            cluster.found();
-
-            let mut run = MaintenanceRun {
-                cluster,
-                stopped: None,
-                patience,
-                was_slow: false,
-            };
+            let mut run = MaintenanceRun::begin(run, |_| {});
             for _ in 0..EPISODES {
                 if run.cluster.oracle.has_no_violation() {
                     run.episode();
@@ -125,6 +80,57 @@ fn draw_lag(cluster: &mut SimulationRun) -> Duration {
 }
 
 impl MaintenanceRun {
+    /// Starts a cluster with clients. `adjust` may change the plan that the seed has drawn.
+    fn begin(run: &Run, adjust: impl FnOnce(&mut Plan)) -> Self {
+        let mut cluster = SimulationRun::begin_with(run, |plan| {
+            adjust(plan);
+            *plan = Plan {
+                managed: None,
+                lasting: None,
+                ..plan.clone()
+            }
+            .without_random_failures();
+
+            // A drain must be long enough for a handover, as the default is.
+            Arc::make_mut(&mut plan.spec).policy.drain_timeout =
+                PolicySpec::default().drain_timeout;
+
+            // The model is that of `netlink`, and a loopback address has no relay.
+            let ips = Arc::make_mut(&mut plan.spec).floating_ips.iter_mut();
+            for (ip, number) in ips.zip(10..) {
+                ip.address = [203, 0, 113, number].into();
+                if !ip.provider.is_routed() {
+                    ip.provider = ProviderKind::Netlink;
+                    ip.interface = InterfaceName::new("eth0").ok();
+                }
+            }
+        });
+
+        let binds_nothing = run.mistake == Some(SeededBug::KeptSocketNotBound);
+        let net = cluster.net.clone();
+        let provider = cluster.provider.clone();
+        let lag = draw_lag(&mut cluster);
+        cluster.clients = Some(Clients::new(
+            &cluster.plan.spec,
+            net,
+            provider,
+            lag,
+            binds_nothing,
+        ));
+
+        let timeout = nanos(relay_timeout(&cluster.plan.spec.timing()));
+        let patience =
+            timeout + 10 * (cluster.plan.network_conditions.delay_max + nanos(lag)) + 300 * MS;
+        cluster.found();
+
+        Self {
+            cluster,
+            stopped: None,
+            patience,
+            was_slow: false,
+        }
+    }
+
     fn episode(&mut self) {
         self.clients().add();
         self.settle();
@@ -442,5 +448,72 @@ impl MaintenanceRun {
             .get(ip)?
             .operation
             .clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_model::spec::ServerName;
+
+    fn with_routed_address(plan: &mut Plan) {
+        *plan = Plan::fixed(&[1, 3, 5]);
+        let spec = Arc::make_mut(&mut plan.spec);
+        spec.floating_ips[0].provider = ProviderKind::Ovh;
+        for node in &mut spec.nodes {
+            node.provider_server = ServerName::new(format!("ns-{}", node.id)).ok();
+        }
+    }
+
+    /// Reloads a node, and waits until its successor runs.
+    fn reload(run: &mut MaintenanceRun, node: usize) {
+        let former = run.cluster.nodes[node].incarnation();
+        run.cluster.nodes[node].reload();
+
+        let is_replaced = run.wait(5_000 * MS, |run| {
+            let node = &run.cluster.nodes[node];
+            node.incarnation() != former && node.running().is_some()
+        });
+        assert!(is_replaced, "{}", run.cluster.describe());
+    }
+
+    /// Reloads the owner twice, and checks that it keeps the address and the connections. The pause
+    /// between the reloads ends early if the first successor gets the address. Returns the pause.
+    fn reload_twice(pause_max: TrueTime) -> TrueTime {
+        let seed = Run::of(1);
+        seed.inside(|| {
+            let mut run = MaintenanceRun::begin(&seed, with_routed_address);
+            run.clients().add();
+            run.settle();
+
+            let ip = run.cluster.plan.spec.floating_ips[0].name.clone();
+            let owner = |run: &MaintenanceRun| {
+                let state = run.cluster.leader_state().unwrap();
+                state.owner(&ip).unwrap().node
+            };
+            let first_owner = owner(&run);
+            let node = run.index(first_owner).unwrap();
+
+            reload(&mut run, node);
+            let paused_at = Executor::now();
+            run.wait(pause_max, |run| run.operation(&ip).is_some());
+            let pause = Executor::now() - paused_at;
+            reload(&mut run, node);
+            run.settle();
+
+            assert_eq!(owner(&run), first_owner, "after {} ms", pause / MS);
+            assert_eq!(run.cluster.oracle.violation(), None);
+            assert!(run.clients().resets.is_empty());
+            pause
+        })
+    }
+
+    /// The second reload is ordered just before the leader gives the address to the first successor.
+    #[test]
+    fn a_routed_address_stays_through_two_reloads_in_quick_succession() {
+        let until_assignment = reload_twice(5_000 * MS);
+        for steps in 1..=20 {
+            reload_twice(until_assignment.saturating_sub(steps * STEP));
+        }
     }
 }
