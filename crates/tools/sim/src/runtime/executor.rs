@@ -369,6 +369,15 @@ impl Executor {
         });
     }
 
+    pub(crate) fn is_frozen(process: ProcessId) -> bool {
+        with(|state| {
+            state
+                .processes
+                .get(&process)
+                .is_some_and(|process| process.frozen)
+        })
+    }
+
     /// Stops a whole machine. It is suspended (the boot clock keeps counting) or, with
     /// `with_clock`, paused like a guest in live migration.
     pub(crate) fn pause_machine(machine: MachineId, with_clock: bool) {

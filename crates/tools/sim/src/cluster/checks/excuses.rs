@@ -144,6 +144,9 @@ impl SimulationRun {
         };
         let has_target =
             ip.probe_target.is_some() && !has(&[Obstacle::TargetDead, Obstacle::Unmeasured]);
+        if obstacle == Obstacle::NoUpstreams && ip.probe_target.is_some() {
+            return Visibility::AfterTarget;
+        }
         if !obstacle.needs_observers() {
             return Visibility::Located;
         }

@@ -57,6 +57,9 @@ pub(crate) enum Visibility {
     Located,
     /// Only the holder's probe target locates the fault, which takes [`TARGET_DETECTION`].
     ByTarget,
+    /// The holder reports its fault, but the standbys first get [`DELAY_WITH_TARGET`] to notice that
+    /// their probe target is silent.
+    AfterTarget,
     /// Probes fail, but the observer or the provider may be the cause. The address moves after a
     /// minute.
     Unlocated,
@@ -70,6 +73,8 @@ const RESTART: Duration = Duration::from_secs(10);
 /// Time until a probe target counts as silent: the interval and the timeout of its probes, and a
 /// second failure.
 const TARGET_DETECTION: Duration = Duration::from_secs(4);
+/// The manual's minimum of the long delay for an address with a probe target.
+const DELAY_WITH_TARGET: Duration = Duration::from_secs(5);
 
 fn members(places: NodeSet) -> impl Iterator<Item = usize> {
     (0..PLACES_MAX).filter(move |place| places >> place & 1 == 1)
@@ -102,6 +107,8 @@ struct Limits {
     unlocated: TrueTime,
     /// Extra time if only the probe target locates the fault.
     by_target: TrueTime,
+    /// The time by which a probe target lengthens the long delay.
+    after_target: TrueTime,
     /// Extra time for each node that gets the address first and cannot serve it.
     attempt: TrueTime,
     /// Extra time for a provider-routed address.
@@ -118,6 +125,7 @@ impl Limits {
             detection: limit(timing.detection_time()),
             unlocated: limit(Duration::from_mins(1)),
             by_target: limit(TARGET_DETECTION),
+            after_target: limit(DELAY_WITH_TARGET.saturating_sub(timing.detection_time())),
             attempt: limit(timing.attempt_limit()),
             // The cluster waits for the owner to restart, then waits out the last owner's call.
             // Another node then reads the routing, calls the provider and verifies the result.
@@ -325,6 +333,7 @@ impl LivenessChecker {
             || match address.visibility {
                 (Visibility::Located, _) => false,
                 (Visibility::ByTarget, since) => now - since < self.limits.by_target,
+                (Visibility::AfterTarget, since) => now - since < self.limits.after_target,
                 (Visibility::Unlocated, since) => now - since < self.limits.unlocated,
                 (Visibility::Invisible, _) => true,
             };
@@ -576,6 +585,7 @@ mod tests {
         }
 
         assert_eq!(delay(with(Visibility::ByTarget), TrueTime::MAX), Some(4));
+        assert_eq!(delay(with(Visibility::AfterTarget), TrueTime::MAX), Some(2));
         assert_eq!(delay(with(Visibility::Unlocated), TrueTime::MAX), Some(60));
         assert_eq!(
             delay(waiting(0b00110), TrueTime::MAX),

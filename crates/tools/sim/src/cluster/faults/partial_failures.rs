@@ -289,9 +289,22 @@ impl SimulationRun {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Run;
     use crate::cluster::faults::kinds::{ClusterFault, PARTIAL_FAILURES};
     use crate::cluster::plan::Plan;
+    use crate::cluster::{Run, SeedReport};
+    use parking_lot::Mutex;
+
+    fn run_with_lasting(run: &Run, failure: PartialFailure) -> SeedReport {
+        let make_lasting = |plan: &mut Plan| {
+            let drawn = Plan::draw(&mut fastrand::Rng::with_seed(run.seed), false);
+            *plan = Plan {
+                lasting: Some(ClusterFault::Partial(failure)),
+                ..drawn
+            }
+            .without_random_failures();
+        };
+        run.inside(|| SimulationRun::begin_with(run, make_lasting).run())
+    }
 
     /// Random seeds draw each failure too rarely to check a change of the grades.
     #[test]
@@ -303,26 +316,40 @@ mod tests {
             1
         };
 
-        let violations =
-            (1..)
-                .zip(PARTIAL_FAILURES.repeat(rounds))
-                .filter_map(|(seed, failure)| {
-                    let run = Run::of(seed);
-                    let make_lasting = |plan: &mut Plan| {
-                        let drawn = Plan::draw(&mut fastrand::Rng::with_seed(seed), false);
-                        *plan = Plan {
-                            lasting: Some(ClusterFault::Partial(failure)),
-                            ..drawn
-                        }
-                        .without_random_failures();
-                    };
-                    let violation = run.inside(|| {
-                        SimulationRun::begin_with(&run, make_lasting)
-                            .run()
-                            .violation
-                    })?;
-                    Some(format!("seed {seed}, {failure:?}: {violation:?}"))
-                });
-        assert_eq!(violations.collect::<Vec<_>>(), [""; 0]);
+        let cases = Mutex::new((1..).zip(PARTIAL_FAILURES.repeat(rounds)));
+        let next_case = || cases.lock().next();
+        let violations = Mutex::new(Vec::new());
+        let work = || {
+            while let Some((seed, failure)) = next_case() {
+                if let Some(violation) = run_with_lasting(&Run::of(seed), failure).violation {
+                    let line = format!("seed {seed}, {failure:?}: {violation:?}");
+                    violations.lock().push(line);
+                }
+            }
+        };
+
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        std::thread::scope(|scope| {
+            for _ in 0..cores {
+                scope.spawn(work);
+            }
+        });
+        assert_eq!(violations.into_inner(), [""; 0]);
+    }
+
+    /// The election outlasts the lease of a second address, which the new leader owns.
+    #[test]
+    fn a_running_owner_survives_the_end_of_its_lease() {
+        let failure = PartialFailure::One(Obstacle::WrongClock);
+        let report = run_with_lasting(&Run::of(106), failure);
+        assert!(report.violation.is_none(), "{:?}", report.violation);
+        assert_eq!(report.counts["forecasts that were tested"], 1);
+    }
+
+    #[test]
+    fn a_probe_target_lengthens_the_long_delay_only_as_documented() {
+        let failure = PartialFailure::Two(Obstacle::NoUpstreams, Obstacle::HidesOwnAddress);
+        let report = run_with_lasting(&Run::of(109), failure);
+        assert!(report.violation.is_none(), "{:?}", report.violation);
     }
 }

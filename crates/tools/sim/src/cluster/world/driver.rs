@@ -90,6 +90,10 @@ impl AddressProvider for Address {
                 return Err(error);
             }
 
+            if let Some(process) = &self.relay {
+                process.open_listener(&self.ip);
+            }
+
             let forgets_the_deadline = self.mistake == Some(SeededBug::NoKernelDeadline);
             self.kernel.hold(
                 &self.ip,

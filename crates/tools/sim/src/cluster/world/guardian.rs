@@ -20,15 +20,33 @@ use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 struct Entry {
     token: Token,
     incarnation: Incarnation,
-    /// The deadline by which the node must renew, or be killed.
+    /// The time from which a silent node is killed.
+    expiring: BootTime,
+    /// The time from which even a running node is killed.
     overdue: BootTime,
 }
 
 #[derive(Default)]
 struct WatchState {
     entries: BTreeMap<FloatingIpName, Entry>,
+    /// Whether a lease is about to expire.
+    is_expiring: bool,
     /// The node's process must be killed.
     hangs: bool,
+}
+
+impl WatchState {
+    /// Compares the deadlines with the present time. Returns the next deadline.
+    fn update(&mut self, now: BootTime) -> Option<BootTime> {
+        self.is_expiring = self.entries.values().any(|entry| entry.expiring <= now);
+        self.hangs |= self.entries.values().any(|entry| entry.overdue <= now);
+
+        let deadlines = self
+            .entries
+            .values()
+            .flat_map(|entry| [entry.expiring, entry.overdue]);
+        deadlines.filter(|deadline| *deadline > now).min()
+    }
 }
 
 /// A guardian. It runs as long as its machine has power.
@@ -69,20 +87,9 @@ impl Guardian {
     /// Detects a hung node.
     async fn watch(self) {
         loop {
-            let next = self
-                .watched()
-                .entries
-                .values()
-                .map(|entry| entry.overdue)
-                .min();
             let now = SimRuntime::boot_now();
-            if next.is_some_and(|next| next <= now) {
-                self.watched().hangs = true;
-            }
-
-            let wait = next
-                .filter(|next| *next > now)
-                .map_or(Duration::from_secs(60), |next| next.since(now));
+            let next = self.watched().update(now);
+            let wait = next.map_or(Duration::from_secs(60), |next| next.since(now));
             tokio::select! {
                 biased;
                 () = self.again.notified() => {}
@@ -91,9 +98,12 @@ impl Guardian {
         }
     }
 
-    /// Whether the node must be killed now.
-    pub(super) fn take_hang_flag(&self) -> bool {
-        std::mem::take(&mut self.watched().hangs)
+    /// Whether the node must be killed now. As with the real guardian, a running node gets the time
+    /// to release an expired address by itself.
+    pub(super) fn must_kill(&self, is_silent: bool) -> bool {
+        let mut watched = self.watched();
+        let is_overdue = std::mem::take(&mut watched.hangs);
+        is_overdue || (is_silent && watched.is_expiring)
     }
 
     /// Handles the exit of the node's process, after a detection delay.
@@ -113,6 +123,7 @@ impl Guardian {
             .entries
             .extract_if(.., |_, entry| entry.incarnation <= ended)
             .collect();
+        self.again.notify_one();
 
         let mut releases = Vec::new();
         for (ip, entry) in entries {
@@ -172,7 +183,8 @@ impl GuardianApi for SimGuardianLink {
         let entry = Entry {
             token,
             incarnation,
-            overdue: until - slack,
+            expiring: until - slack,
+            overdue: until + slack / 2,
         };
         self.guardian.watched().entries.insert(holding.ip, entry);
         self.guardian.again.notify_one();
@@ -184,6 +196,7 @@ impl GuardianApi for SimGuardianLink {
             .watched()
             .entries
             .retain(|name, entry| name != ip || entry.token > token);
+        self.guardian.again.notify_one();
         Ok(())
     }
 }

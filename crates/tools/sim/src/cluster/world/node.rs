@@ -277,8 +277,9 @@ impl Node {
 
     /// Whether the guardian considers the node hung.
     pub(crate) fn hangs(&self) -> bool {
+        let is_silent = self.process.is_some_and(Executor::is_frozen);
         self.guardian
             .as_ref()
-            .is_some_and(|(_, guardian)| guardian.take_hang_flag())
+            .is_some_and(|(_, guardian)| guardian.must_kill(is_silent))
     }
 }

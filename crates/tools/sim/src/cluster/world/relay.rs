@@ -215,6 +215,12 @@ impl RelayProcess {
         }));
     }
 
+    /// As with `netlink`, each hold opens the listener. An owner whose lease has expired can hold
+    /// the address again under the same token.
+    pub(super) fn open_listener(&self, ip: &FloatingIpName) {
+        self.closed.lock().remove(ip);
+    }
+
     pub(super) fn close_listener(&self, ip: &FloatingIpName) {
         if let Some(token) = self.host.kernel.has_answered(ip) {
             self.closed.lock().insert(ip.clone(), token);
