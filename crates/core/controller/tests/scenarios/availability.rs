@@ -131,6 +131,7 @@ fn an_unreachable_address_moves_to_a_reachable_node() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn an_unreachable_routed_address_moves_once_an_hour() {
     let mut cluster = Cluster::new(|spec| spec.floating_ips[0].provider = ProviderKind::Ovh);
     cluster.run(5 * SECOND);
@@ -195,6 +196,7 @@ fn successive_host_losses_are_not_a_crash_loop() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn an_address_unreachable_everywhere_tries_each_node_once_in_a_round() {
     let mut cluster = Cluster::new(|_| {});
     let before = cluster.core.state.history.len();

@@ -400,6 +400,7 @@ fn a_redis_outage_prevents_a_switchover_and_no_failover() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn an_outage_of_an_external_redis_postpones_a_failback() {
     let minute = Duration::from_mins(1);
     for (serve_stale, owner_in_outage) in [(None, SBG_1), (Some(HumanDuration(minute)), GRA_1)] {
@@ -626,6 +627,7 @@ fn a_lone_primary_and_none_at_all_are_alarms() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn the_primary_follows_an_automatic_move_after_ten_minutes() {
     let mut cluster = managed();
     cluster.fail_upstreams("gra");

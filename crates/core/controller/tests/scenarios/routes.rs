@@ -143,6 +143,7 @@ fn the_address_follows_a_primary_that_only_a_standby_reaches() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_move_gives_up_a_route_only_to_regain_more() {
     let mut cluster = three_routes();
     cluster

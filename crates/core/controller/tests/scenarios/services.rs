@@ -101,6 +101,7 @@ fn a_healthy_database_does_not_keep_the_address_at_a_site_without_instances() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_program_that_fails_on_every_host_moves_nothing() {
     let mut cluster = cluster(|_| {});
     let moves = cluster.core.state.moves;
@@ -118,6 +119,7 @@ fn a_program_that_fails_on_every_host_moves_nothing() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_program_that_fails_at_each_owner_moves_the_address_only_as_the_back_off_allows() {
     let mut cluster = cluster(|spec| spec.policy.failovers_max = 1_000);
     let mut last = owner(&cluster);

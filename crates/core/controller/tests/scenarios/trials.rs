@@ -171,6 +171,7 @@ fn a_harmless_change_does_not_end_the_trial_of_a_bad_one() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_repair_is_not_blamed_for_a_later_failure() {
     for (repaired_port, pause, is_blamed) in [
         (None, 100, false),

@@ -15,6 +15,8 @@ const END_TO_END: &str = "twinsite-tests";
 const PROGRAM: &str = "twinsite";
 /// The sample leaves out the tests of the simulation itself, which compute for many minutes.
 const SIMULATION: &str = "twinsite-sim";
+/// The packages of which `cargo test` ignores some tests: slow scenarios, and tests that run cargo.
+const PARTLY_IGNORED: [&str; 2] = ["twinsite-controller", env!("CARGO_PKG_NAME")];
 
 /// The packages, as `cargo metadata` lists them.
 #[derive(Deserialize)]
@@ -70,13 +72,14 @@ impl Selection {
         }
     }
 
-    /// Selects the crates that `cargo test` leaves out, and the modules `sample` of the end-to-end
-    /// tests.
+    /// Selects the crates that `cargo test` leaves out in whole or in part, and the modules
+    /// `sample` of the end-to-end tests.
     pub fn sample(workspace: &Workspace) -> Self {
         let mut selection = Self::default();
         selection.add_end_to_end("*::sample");
-        // `cargo test` ignores those tests of this package that run cargo.
-        selection.add_package(env!("CARGO_PKG_NAME"));
+        for package in PARTLY_IGNORED {
+            selection.add_package(package);
+        }
 
         for package in &workspace.packages {
             let is_default = workspace.workspace_default_members.contains(&package.id);
@@ -146,6 +149,28 @@ mod tests {
         let mut filters = Selection::of_areas(&Workspace::read()?, &[area.to_owned()])?.filters;
         filters.sort();
         Ok(filters)
+    }
+
+    #[test]
+    fn the_sample_has_every_test_that_cargo_test_ignores() {
+        let workspace = Workspace::read().unwrap();
+        let sample = Selection::sample(&workspace);
+        let has_ignored_tests = |package: &&Package| {
+            let mut grep = std::process::Command::new("grep");
+            grep.args(["-rq", "--include=*.rs", "^ *#.ignore"]);
+            grep.arg(package.manifest_path.parent().unwrap());
+            grep.status().unwrap().success()
+        };
+
+        let missing: Vec<_> = workspace
+            .packages
+            .iter()
+            .filter(|package| workspace.workspace_default_members.contains(&package.id))
+            .filter(has_ignored_tests)
+            .filter(|package| !sample.packages.contains(&package.name))
+            .map(|package| package.name.as_str())
+            .collect();
+        assert_eq!(missing, [""; 0]);
     }
 
     #[test]

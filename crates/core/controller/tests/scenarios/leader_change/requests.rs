@@ -190,6 +190,7 @@ impl Effects {
 
 proptest! {
     #[test]
+    #[ignore = "slow; `cargo xtask test` runs it"]
     fn an_election_changes_the_result_of_no_request(situation in situations(), election in elections()) {
         prop_assert_eq!(situation.effects(Some(&election)), situation.effects(None));
     }
