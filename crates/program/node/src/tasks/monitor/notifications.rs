@@ -35,6 +35,7 @@ use notification_text::Notification;
 use outage_messages::{OutageMessages, is_any_address_down};
 use quorum_alarm::{QuorumAlarm, QuorumMessage};
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -133,6 +134,8 @@ impl Notifier {
         let mut moves = BegunMoves::default();
         // The ended moves whose message waits for an alarm about their former owner.
         let mut held = HeldMoves::default();
+        // The notifications that wait for a headline.
+        let mut unsent = Vec::new();
         // The end of the silence that follows a lost quorum.
         let mut quiet_until = BootTime::default();
         let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
@@ -144,6 +147,7 @@ impl Notifier {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
+                    self.send_all(std::mem::take(&mut unsent)).await;
                     let alarms = std::mem::take(&mut raised);
                     self.report_alarms(alarms, &mut held, &mut outages, &mut quiet_until).await;
                     self.report_quorum(&mut quorum_alarm, &mut outages);
@@ -154,7 +158,7 @@ impl Notifier {
                     Ok(Notice::AlarmCleared(_)) => {}
                     // A leader repeats a decision until it commits. Only the first is reported.
                     Ok(Notice::Decided(decision)) if !moves.insert(&decision) => {}
-                    Ok(notice) => self.notice(&notice).await,
+                    Ok(notice) => unsent.extend(self.of_notice(&notice)),
                     Err(RecvError::Lagged(missed)) => {
                         tracing::warn!(missed, "notifier missed notices of the controller");
                     }
@@ -163,13 +167,17 @@ impl Notifier {
                 change = changes.next() => match change {
                     Ok(change) => {
                         for event in &change.events {
-                            self.event(event, &change.state, &mut moves, &mut held).await;
+                            self.event(event, &change.state, &mut moves, &mut held, &mut unsent);
                         }
                     }
                     // The subscription has lagged or closed. Follow the changes from the present
                     // state on; the missed events get no message.
                     Err(_) => changes = raft.subscribe().1,
                 },
+                // This branch comes last, so that all waiting notices and changes join the batch.
+                () = ready(()), if !unsent.is_empty() => {
+                    self.send_all(std::mem::take(&mut unsent)).await;
+                }
             }
         }
     }
@@ -395,28 +403,29 @@ impl Notifier {
         }
     }
 
-    /// Sends the message about a notice. Without a quorum it sends none, because the controller's
-    /// findings may be wrong.
-    async fn notice(&self, notice: &Notice) {
+    /// Returns the notification about a notice. Without a quorum it returns none, because the
+    /// controller's findings may be wrong.
+    fn of_notice(&self, notice: &Notice) -> Option<Notification> {
         if !self.has_quorum() {
-            return;
+            return None;
         }
 
         let state = self.shared.node.raft.state();
-        let notification = notification_text::of_notice(notice, &|node| state.node_name(node));
-        self.send(&state, notification).await;
+        notification_text::of_notice(notice, &|node| state.node_name(node))
     }
 
     /// Reports the end of a move, or a change of the specification that has failed its trial.
     ///
     /// A move is `Verified` if a probe from outside has reached the new owner. If the address had
-    /// an owner before, such a move goes into `held`, and `report_alarms` sends its message.
-    async fn event(
+    /// an owner before, such a move goes into `held`, and `report_alarms` sends its message. The
+    /// notification about any other move goes into `unsent`.
+    fn event(
         &self,
         event: &Event,
         state: &State,
         moves: &mut BegunMoves,
         held: &mut HeldMoves,
+        unsent: &mut Vec<Notification>,
     ) {
         if let Event::OperationEnded { ip, .. } = event {
             // The next decision about this address is a new move, even if it equals the last one.
@@ -459,27 +468,30 @@ impl Notifier {
                     // owner.
                     held.hold(former.node, Arc::clone(ended), TokioRuntime::boot_now());
                 } else {
-                    let notification = notification_text::ended(state, ended, *outcome);
-                    self.send(state, notification).await;
+                    unsent.extend(notification_text::ended(state, ended, *outcome));
                 }
             }
             _ => {}
         }
     }
 
-    async fn send(&self, state: &State, notification: Option<Notification>) {
-        if self.dispatcher.is_idle() {
+    /// Sends notifications, all with the same headline.
+    ///
+    /// For a headline, the controller examines every address, and renews no lease meanwhile. A lost
+    /// host causes a notification for each of its addresses, so separate headlines would delay the
+    /// takeover by the square of their number.
+    async fn send_all(&self, notifications: Vec<Notification>) {
+        if notifications.is_empty() || self.dispatcher.is_idle() {
             return;
         }
-        let Some(notification) = notification else {
-            return;
-        };
 
         let headline = headline::of_leader(&self.shared).await;
-        if let Some(message) =
-            self.message(state, notification, headline.as_ref().map(|it| &*it.text))
-        {
-            self.dispatcher.send(&message);
+        let headline = headline.as_ref().map(|it| &*it.text);
+        let state = self.shared.node.raft.state();
+        for notification in notifications {
+            if let Some(message) = self.message(&state, notification, headline) {
+                self.dispatcher.send(&message);
+            }
         }
     }
 
