@@ -458,6 +458,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         let reachable = self.context.reachable_nodes();
 
         let mut has_completed = false;
+        let mut aborted = Vec::new();
         for ip in &spec.floating_ips {
             if self.arrivals.of(&ip.name) != Arrival::Observed {
                 continue;
@@ -475,7 +476,12 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 if !has_pinged {
                     continue;
                 }
-                self.hooks.abort_connections(stale);
+
+                // An abort scans all sockets of the host, and covers all addresses of that owner.
+                if !aborted.contains(&stale) {
+                    aborted.push(stale.clone());
+                    self.hooks.abort_connections(stale);
+                }
             }
 
             // The driver binds and releases a non-routed address, and deals with the clients
