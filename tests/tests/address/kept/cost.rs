@@ -7,14 +7,16 @@ use rustix::process::{Resource, getrlimit};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 use twinsite_lab::layout::PEER_PORT;
-use twinsite_tests::{in_namespace, time_limit};
+use twinsite_tests::{in_namespace, is_strict, time_limit};
 
 /// Prints the processor time, which includes the proxy. The limit on open files may allow fewer
-/// WebSockets.
+/// WebSockets. Only a strict run has the full number, because that saturates two cores unless the
+/// program is optimised.
 #[test]
 fn ten_thousand_websockets_outlast_a_move() {
     let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    let sockets = (files.saturating_sub(2_000) / 2).min(9_900) as usize;
+    let wanted = if is_strict() { 9_900 } else { 3_000 };
+    let sockets = (files.saturating_sub(2_000) / 2).min(wanted) as usize;
     let Some(fixture) = start(false, false, sockets) else {
         return;
     };
