@@ -4,10 +4,6 @@
 //! `SO_REUSEPORT` would let two processes share the port, including a frozen one. A holder
 //! therefore binds an abstract Unix socket named after the address before it listens. The kernel
 //! grants that name to one process, and frees it when the process exits.
-//!
-//! A *lease* is a node's time-limited right to answer for a floating IP. The *holder* is the node
-//! process that serves the address under a lease. A *token* identifies one ownership of a floating
-//! IP, and grows with each change of owner.
 
 mod address_lock;
 mod kernel;

@@ -1,21 +1,15 @@
 //! The guardian's side: watches the node process, kills it in time if it hangs, and reports the
 //! tokens that ended with it.
 //!
-//! An *incarnation* is one run of the node process. A *token* identifies one ownership of a
-//! floating IP, and a *lease* is the owner's time-limited right to answer for it. To *release* an
-//! address is to remove it from this host and report it as free.
+//! To release an address is to remove it from this host and report it as free.
 //!
-//! The *guardian* is a second process beside each node. A *watch* is its task for one node process.
-//! The *record* is a file with the watched processes and their addresses, from which a restarted
-//! guardian continues. The service manager restarts a guardian that has ended.
+//! A *watch* is the guardian's task for one node process. The service manager restarts a guardian
+//! that has ended, and the new one continues from the record.
 //!
-//! The node sends *frames* over a Unix socket: a `Hello`, heartbeats, and each address that it
-//! holds or releases. A held address has a deadline and a *slack*, the time before the deadline
-//! from which a silent node is killed. Deadlines use `boot_now`, which reads `CLOCK_BOOTTIME`.
+//! A held address has a deadline and a *slack*, the time before the deadline from which a silent
+//! node is killed.
 //!
-//! The firewall passes the traffic of an address on an interface only during a short window, which
-//! the node keeps renewing. So the kernel *blocks* a dead node's address by itself, within
-//! `UNBLOCK_WINDOW_MAX`.
+//! The kernel blocks a dead node's address on an interface by itself, within `UNBLOCK_WINDOW_MAX`.
 
 use super::exit::Process;
 use super::last_packets::{connections_closed, refuse_clients};

@@ -1,12 +1,6 @@
 //! The protocol between node and guardian: length-prefixed protobuf messages.
 //!
-//! The *guardian* is a second process that kills a hung node before its lease ends. A *lease* is a
-//! node's time-limited right to answer for a floating IP. An *incarnation* is one run of a node's
-//! process.
-//!
-//! A *token* identifies one ownership of a floating IP, and only grows. Its *epoch* grows with each
-//! change of owner, and its *generation* with a forced recovery or a restore of the cluster. The
-//! guardian ignores a frame whose token is older than the one that the process holds.
+//! The guardian ignores a frame whose token is older than the one that the process holds.
 //!
 //! All kinds of frame share one message, in which the unused fields keep their defaults.
 

@@ -7,10 +7,6 @@
 //! A separate thread writes the file, so that a blocked file system cannot stop the guardian. An
 //! outdated record is safe: its deadlines are earlier, and a later guardian kills a recorded
 //! process that does not report.
-//!
-//! The *guardian* is a second process that kills a hung node before its lease ends. A *lease* is a
-//! node's time-limited right to answer for an *address*, that is, a floating IP. An *incarnation*
-//! is one run of a node's process.
 
 use super::LeasedAddress;
 use super::protocol::{Frame, decode, encode};

@@ -4,11 +4,6 @@
 //! Each request starts the program in a new process group. The whole group is killed on a timeout,
 //! on too much output, or when the caller cancels.
 //!
-//! A [`ProviderCall`] is the cluster's order to route a floating IP to one node; the log names it
-//! `errand`. A node's *server* is the hosting provider's name for its machine. After the errors
-//! `Refused` and `Deferred` (held back by this node), the route is unchanged. After `Unanswered` it
-//! may have changed. While the routing is *busy*, the cluster orders no further move.
-//!
 //! `until` is the deadline of a provider call, counted from the host's boot. The cluster may order
 //! another move after that time, and a late request could undo that move.
 

@@ -4,17 +4,9 @@
 //! Robot responds to a move when the address is routed, which takes up to a minute. The request
 //! therefore stays open in the background, and its response replaces a read. Meanwhile the address
 //! is locked, and the API does not show the lock. So a move without a response, or one that hit the
-//! lock, counts as *busy* for a fixed time. The cluster orders no move of a busy address.
+//! lock, counts as busy for a fixed time. The cluster orders no move of a busy address.
 //!
-//! A [`ProviderCall`] is the cluster's order to route a floating IP to one node; the log names it
-//! `errand`. After the errors `Refused` and `Deferred` (held back by this node), the route is
-//! unchanged. After `Unanswered` it may have changed. A deferred call counts as not made, which
-//! saves the read that follows any other call.
-//!
-//! The *request budget* counts an account's requests against Robot's rate limits. Each `Priority`
-//! leaves a reserve for the higher ones, and `Move` is the highest.
-//!
-//! Robot names a server by an IP address. `is_same` compares such names regardless of notation.
+//! A deferred call counts as not made, which saves the read that follows any other call.
 
 mod client;
 mod login;

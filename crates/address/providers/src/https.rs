@@ -4,10 +4,6 @@
 //! Knowing whether a failed call may have taken effect matters more than speed. The client
 //! therefore records when the first byte of a request is written. A failure before that has had no
 //! effect.
-//!
-//! The *budget* counts an account's requests against the provider's rate limit. It *defers* a
-//! request, without sending it, once the share for that request's priority is used up.
-//! The request that moves a floating IP has the highest priority.
 
 mod connect;
 

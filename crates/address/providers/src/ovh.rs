@@ -11,11 +11,7 @@
 //! A task moves the address in about a minute. The task may not be listed yet when the call
 //! returns, and an unanswered call may have started one. Both cases count as busy until the task is
 //! seen to finish, or a timeout passes. The cluster orders no move of a busy address, so an
-//! unfinished task *blocks* further moves.
-//!
-//! A [`ProviderCall`] is the cluster's order to route a floating IP to one node; the log names it
-//! `errand`. The *budget* counts an account's requests against the provider's rate limit. It
-//! *defers* a request, without sending it, once the share for that request's priority is used up.
+//! unfinished task blocks further moves.
 
 mod api_types;
 mod client;

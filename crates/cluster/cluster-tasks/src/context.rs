@@ -1,9 +1,4 @@
 //! The handles that all tasks of a node share.
-//!
-//! An *incarnation* is one run of a node's process. A *report* carries a node's observations to the
-//! leader. A *provider* is a hosting company whose API routes a floating IP to one host. An
-//! *announcement* tells the meeting servers behind the proxy which media address to give their
-//! clients.
 
 use crate::address::floating_ip_driver::FloatingIpHandles;
 use crate::address::provider_calls::ProviderStatusMap;

@@ -1,21 +1,6 @@
 //! Reconciles the running node with the agreed state and the observed routes. Each pass derives
 //! what must hold, so a timeout, a snapshot or a restart loses nothing. A change only makes the
 //! next pass run sooner.
-//!
-//! An address has *arrived* once the clients' packets reach its new owner. The arrival is first
-//! `Pending`, then `Observed`, and `Completed` when this node has dealt with the earlier owners'
-//! connections. A *routed* address stays bound at all its possible owners, and the network brings
-//! its packets to one of them. A *second entrance* is a further address of the same service. While
-//! it is *closed*, it refuses clients, so that they use the first.
-//!
-//! A *driver* holds one address on this node. The *relay* keeps connections through a planned move,
-//! by passing their packets between the new owner and the former one. A *handover* is the former
-//! owner's preparation for that. An *incarnation* is one run of a node's process. A *token* is a
-//! number that grows with each change of owner.
-//!
-//! A *provider* is the mechanism that moves an address, such as a hosting service's API. *Meeting
-//! instances* are upstreams, or servers behind the proxy. The *session store* records which of them
-//! hosts each meeting, or *room*.
 
 mod closures;
 mod drains;

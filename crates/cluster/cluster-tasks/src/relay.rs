@@ -15,13 +15,12 @@
 //! one, which would close when the old certificate is withdrawn.
 //!
 //! A *handover* prepares the connections of an address for its move. A *call* is a participant's
-//! media stream, which the next owner resumes by repeating its last ICE connectivity *check*.
+//! media stream, which the next owner resumes by repeating its last ICE connectivity check.
 //!
-//! A *bound* socket sends and receives only through the relay. The keeper *lists* its connections
-//! at each forwarder, whose kernel *rules* then *divert* their packets to the relay. The
-//! forwarder's *status* confirms that list, and names the addresses that its node holds. The
-//! *grants* say which nodes may relay for an address, and at which ports. A link's *outbox* queues
-//! the data to send.
+//! A *bound* socket sends and receives only through the relay. The keeper lists its connections at
+//! each forwarder, whose kernel then *diverts* their packets to the relay. The forwarder's status
+//! confirms that list, and names the addresses that its node holds. The two exchange lists and
+//! packets over a *link*.
 
 mod addresses;
 mod blockage;

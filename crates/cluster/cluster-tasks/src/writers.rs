@@ -1,4 +1,4 @@
-//! Keeps this node's clients at the *writer* of each route with `primary_only`.
+//! Keeps this node's clients at the writer of each route with `primary_only`.
 //!
 //! The task lets a quorum confirm the state, and gives the orders of [`gate`] to the proxy. It
 //! tells the leader when the other servers have lost their clients.

@@ -3,15 +3,6 @@
 //! After each input the controller re-evaluates everything that it may have affected: the journals
 //! and owners of the addresses ([`crate::decide`]), verdicts, records, alarms and leader placement.
 //! The logic is level-triggered, so a lost input delays a decision but never loses it.
-//!
-//! A *journal* records the steps of an address's move. A *verdict* is the agreed health of a server
-//! behind the proxy. A *proposal* is a command submitted to the Raft log, and its *ticket* matches
-//! it with its outcome. A *call* identifies a request that awaits an answer.
-//!
-//! An owner serves its address under a time-limited *lease*. Before the leader renews a lease, a
-//! *quorum round* confirms that a majority still follows this leader. A *release* gives an
-//! ownership up for good. It comes from the owner, or from its *guardian*, a second process that
-//! reports the end of the node's process.
 
 use crate::duties::drills;
 use crate::duties::leadership::TransferPlanner;

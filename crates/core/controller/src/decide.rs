@@ -1,14 +1,7 @@
 //! Derives decisions from the current evidence. The evaluation runs after every input, and
 //! schedules a wake-up for decisions that are not due yet.
 //!
-//! A *verdict* is the health of an upstream, a server behind the proxy, that the nodes' votes agree
-//! on. A *proposal* is a command submitted to the Raft log. Its *subject* is the part of the state
-//! that it concerns: the controller proposes no more on a subject while an outcome is pending. A
-//! new leader has *settled* once every live node has had time to report.
-//!
-//! An *operation* is a move of an address, and its *journal* records the steps. With a *release*,
-//! an owner gives its address up. A *notice* is a message for operators. A *pause* suspends
-//! automatic moves, and the *breaker* limits the number of automatic failovers.
+//! A new leader has *settled* once every live node has had time to report.
 
 use crate::controller::{Controller, EvaluationScope};
 use crate::duties::leadership::TransferDecision;

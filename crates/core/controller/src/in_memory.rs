@@ -2,11 +2,6 @@
 //! quorum rounds always succeed.
 //!
 //! `twinsite shadow` observes an existing setup, and reports how a cluster would have acted.
-//!
-//! The *controller* makes the leader's decisions without I/O. It takes inputs and returns
-//! *effects*, which are actions for its caller. A *proposal* is a command for the replicated log.
-//! In a *quorum round*, a majority confirms the leader, which may then grant leases. `now` is the
-//! monotonic time, and `wall` the calendar time.
 
 use crate::controller::Controller;
 use crate::input::{CallId, ControllerEffect, Input};

@@ -2,13 +2,9 @@
 //! a floating IP and when it must stop. See `docs/explanation/how-it-works.md`.
 //!
 //! A *lease* is the owner's time-limited right to serve. The owner requests and extends the lease
-//! by *renewals*, which the leader grants. A *token* identifies one assignment of the address to an
-//! *incarnation*, which is one run of a node. Later assignments have higher tokens. A move
-//! *revokes* the token, and the leader then grants no further lease. A *release* tells the leader
-//! that this node has stopped for good, so that a move need not wait for the lease to end.
-//!
-//! `DisabledRule` seeds bugs for the simulation. Its `hook` returns the second argument if the bug
-//! is seeded, and otherwise the first.
+//! by renewals, which the leader grants. A move *revokes* the token, and the leader then grants no
+//! further lease. A release tells the leader that this node has stopped for good, so that a move
+//! need not wait for the lease to end.
 
 pub(crate) mod manager;
 pub(crate) mod messages;

@@ -1,17 +1,10 @@
 //! Tracks proposals from submission to outcome. An operator request is a proposal with a waiting
 //! caller.
 //!
-//! A *ticket* numbers a proposal, and its *subject* is the part of the state that it concerns. A
-//! *revocation* ends an owner's right to renew its lease. An operator *attests* that an old owner
-//! is powered off, so that the move need not wait for that lease.
+//! A revocation that may have committed blocks grants, or the old owner's lease could overlap the
+//! next owner's.
 //!
-//! A *grant* extends the owner's *lease*, its time-limited right to answer at an address. A
-//! revocation that may have committed blocks grants, or that lease could overlap the next owner's.
-//!
-//! A *proposal* is a command for the replicated log. `leader_term` is the leader's memory for one
-//! Raft term, and is `None` on any other node. A `View` joins that memory with the state. The
-//! *journal* is the record of an address's move. The controller proposes nothing of its own on a
-//! subject that has a pending proposal.
+//! The controller proposes nothing of its own on a subject that has a pending proposal.
 
 use crate::controller::Controller;
 use crate::duties::{drills, records};

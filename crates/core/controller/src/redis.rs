@@ -7,18 +7,13 @@
 //! appointed only when no endpoint can use the last one (see `twinsite_model::redis`), and only if
 //! that keeps a good copy (see `copies`).
 //!
-//! An *endpoint* is the process through which a host's clients reach the primary. It needs a
-//! short-lived *permit* for the primary's *token*, which grows with each appointment. A primary is
-//! *fenced* once no endpoint can use it. It is *paired* while it has a replica, and *solo*
-//! otherwise. An *incarnation* is one run of a server. A *switch* revokes the primary, fences it,
-//! and appoints the next. The *owner* is the node that has the floating IP. `DisabledRule::hook`
-//! returns its first argument, unless the simulation seeds that bug.
+//! A primary is fenced once no endpoint can use it. It is *paired* while it has a replica, and
+//! *solo* otherwise. A *switch* revokes the primary, fences it, and appoints the next.
 //!
 //! A server *responds* while its node's fresh report describes it, and `server` returns `None`
 //! otherwise. A node is *awaited* while its first report to a new leader may still arrive. A *good
-//! copy* lacks at most the last primary's most recent writes. `best` picks among the servers that
-//! respond, and prefers a good copy, then the most data. A primary is *impaired* if it cannot write
-//! to its disk, or if the owner's host does not reach it.
+//! copy* lacks at most the last primary's most recent writes. A primary is impaired if it cannot
+//! write to its disk, or if the owner's host does not reach it.
 //!
 //! A server is *busy* while its node waits for a reply, and reports an old observation. A busy
 //! primary counts as responding until its node gives up. Any other busy server does not.

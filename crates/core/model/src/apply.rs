@@ -1,17 +1,5 @@
 //! The state machine. Applying is total and deterministic: the same commands in the same order give
 //! the same state on every node. A rejected command changes nothing but the cluster's time.
-//!
-//! A *proposal* is a log entry: a command with its author `by` and its time `at`. The *cluster's
-//! time*, `wall`, follows the leader's wall clock. The *revision* is the log index of the last
-//! command that changed the state. The *format* is the agreed version of the log's and the state's
-//! encoding.
-//!
-//! The *specification* is the agreed configuration, and a *trial* is a change of it that the
-//! cluster undoes if the service fails. An address is *fenced* once its former owner can no longer
-//! answer for it. The *generation* grows with each forced recovery or restore.
-//!
-//! An *upstream* is a server behind the proxy, and a *room* is a meeting that one upstream hosts.
-//! The *session commands* place (*pin*), confirm (*touch*) and expire rooms.
 
 mod acme;
 mod automation;

@@ -1,22 +1,5 @@
 //! Arbitrary proposals and states for property tests. The values are well-typed but not necessarily
 //! consistent.
-//!
-//! The *journal* records the steps of each move of a floating IP. A *format* is a numbered version
-//! of the replicated log and state. Each includes the earlier ones, and a greater one is newer. A
-//! format bundles unrelated additions, and its constant is named after only one of them.
-//!
-//! A *proposal* is a log entry, an *operation* is one move, and an *incarnation* is one run of a
-//! node. A *token* identifies one ownership of a floating IP. The *fence* makes sure that the
-//! former owner is silent. A *lease* is an owner's time-limited right to answer. The *breaker*
-//! limits automatic failovers. The *generation* grows with each forced recovery or restore.
-//!
-//! An *upstream* is a server behind the proxy, and its *verdict* is its agreed health. An upstream
-//! *announces* an address to its clients. A *room* is a meeting, and its *pin* names the upstream
-//! that hosts the room.
-//!
-//! The *specification* is the agreed configuration. A *trial* is a change of the specification that
-//! the cluster undoes if the service fails. An *entrance* is one of two addresses of the same
-//! service. A *drill* rehearses a failure.
 
 mod certificates;
 mod redis;

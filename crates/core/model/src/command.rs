@@ -1,13 +1,4 @@
 //! The commands: the only way in which the replicated state changes.
-//!
-//! A *format* is a numbered version of the replicated log and state. Each includes the earlier
-//! ones, and a greater one is newer. A format bundles unrelated additions, and its constant is
-//! named after only one of them. During an upgrade, the cluster keeps a format that its older
-//! programs can read.
-//!
-//! The *specification* is the agreed configuration. A *trial* is a change of the specification that
-//! the cluster undoes if the service fails. An *entrance* is one of two addresses of the same
-//! service. A *drill* rehearses a failure.
 
 use crate::acme::AcmeCommand;
 use crate::certificates::CertificateSerial;

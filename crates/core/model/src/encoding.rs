@@ -8,9 +8,6 @@
 //! Decoding is strict: an unknown format, command, field or enum value yields
 //! [`DecodeError::Newer`]. The node must then stop, because skipping or guessing would make its
 //! state diverge from the other nodes.
-//!
-//! A *proposal* is a log entry: a command with its metadata. A *format* is a numbered version of
-//! the replicated log and state. Each includes the earlier ones, and a greater one is newer.
 
 mod acme;
 mod certificate;

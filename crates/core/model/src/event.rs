@@ -1,10 +1,4 @@
 //! Events that commands produce. They feed `Watch`, logs and drill timelines.
-//!
-//! A *token* identifies one ownership of a floating IP, or one appointment of a primary Redis. It
-//! is *fenced* once it can no longer be used. The *managed* Redis consists of servers on the nodes'
-//! hosts, among which the cluster chooses the primary.
-//!
-//! An *endpoint* is a node's proxy for Redis clients, which forwards their commands to the primary.
 
 use crate::acme::HostNames;
 use crate::certificates::CertificateSerial;

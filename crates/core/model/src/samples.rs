@@ -3,22 +3,6 @@
 //!
 //! The golden files are generated from these values, so add new ones and never change existing
 //! ones.
-//!
-//! A *golden file* holds the encoded bytes of a value, so that tests notice a change of the stored
-//! form. A *format* is a numbered version of that form.
-//!
-//! The *specification* is the cluster's configuration. A *command* changes the replicated state,
-//! and a *proposal* is a log entry with one command. An *incarnation* is one run of a process. A
-//! *drill* is a rehearsal on the live cluster.
-//!
-//! An *operation* moves a floating IP to another owner in steps. Its *fence* makes sure that the
-//! former owner is silent. A *token*, `generation.epoch`, identifies one ownership. The *breaker*
-//! limits automatic failovers. A *routed* address moves by a *provider call* to the hosting
-//! provider's API.
-//!
-//! An *upstream* is a server behind the proxy, and its *verdict* is its agreed health. An upstream
-//! *announces* to its clients the address for audio and video. A *room* is a meeting, and its *pin*
-//! records the upstream that hosts it.
 
 mod acme;
 mod requests;

@@ -1,13 +1,4 @@
 //! The replicated state. Every node holds the same value at the same revision.
-//!
-//! An *incarnation* is one run of a node's process. A *token* identifies one ownership of a
-//! floating IP, and grows with each change of owner. A token is *fenced* once its owner is known to
-//! be silent. The *breaker* limits the number of automatic failovers.
-//!
-//! The *specification* is the agreed configuration, and a *proposal* is a log entry with a command.
-//! A *lease* is an owner's time-limited right to answer for its address. An *epoch* counts changes
-//! of owner. In a *forced recovery*, an operator continues the cluster without its lost majority. A
-//! *room* is a meeting on an *upstream*, a server behind the proxy.
 
 pub mod closure;
 pub mod failover_stats;

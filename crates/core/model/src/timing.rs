@@ -1,13 +1,5 @@
 //! The timing of the lease and of elections, and the inequalities between them. See
 //! `docs/explanation/how-it-works.md`.
-//!
-//! A *lease* is a node's time-limited right to answer for a floating IP. The *owner* of the address
-//! renews it at the Raft leader. The *guardian* is a second process that kills a hung owner before
-//! its lease ends.
-//!
-//! A *provider call* asks the hosting provider to reroute an address. In a *partial failure*, the
-//! owner still runs but does not serve its clients. *Probes*, the nodes' test requests, detect
-//! that.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

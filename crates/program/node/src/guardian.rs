@@ -1,9 +1,6 @@
 //! `twinsite guardian`: watches one node, and reports the addresses that its exit released.
 //!
-//! The *guardian* is a second process on the host, which kills a hung node and reports a crashed
-//! one. Such a *release* lets the leader move an address without waiting for its lease to expire.
-//!
-//! A *lease* is a node's time-limited right to answer for a floating IP.
+//! Such a release lets the leader move an address without waiting for its lease to expire.
 
 use crate::error::NodeError;
 use crate::exit::{cancel_on_signal, exit_with_stdin};

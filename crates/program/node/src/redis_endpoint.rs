@@ -1,8 +1,4 @@
 //! `twinsite redis-endpoint`: the Redis proxy for this host's meeting servers.
-//!
-//! Its *route* names the server that gets the commands: a fixed URL, the primary that Sentinels
-//! report, or the cluster's own primary. The last needs a *permit*, a time-limited right that a
-//! node grants.
 
 mod node_link;
 mod router;

@@ -2,11 +2,7 @@
 //!
 //! A *tier* is a route's upstreams with the same health at one site. The table lists the best tier
 //! first, and a later one is used only if no earlier one has a candidate. A *slot* is a place
-//! within an upstream's `connections_max`. A *room* is a meeting, whose clients all need the same
-//! upstream.
-//!
-//! A node *ejects* an upstream for a while after several failures in a row. A recovered upstream is
-//! in *slow start* while its weight grows back.
+//! within an upstream's `connections_max`.
 
 pub(crate) mod live_rooms;
 pub(crate) mod loss;

@@ -1,21 +1,6 @@
 //! The exchange with upstreams: chooses an upstream and a connection, retries, and handles the
 //! response.
 //!
-//! A *room* is a meeting. All its clients must reach the same upstream, whereas *affinity* is only
-//! one client's preference. A *tunnel* copies bytes after an upgrade, usually to WebSocket.
-//!
-//! The *verdict* is an upstream's health as the nodes agree on it. An unhealthy upstream is *lost*
-//! once this node finds it gone or hung. It is *given up* if its routes also have alternatives: its
-//! tunnels close, and its rooms move. Apart from that, this node *ejects* an upstream from
-//! balancing after several failures in a row.
-//!
-//! *Outcomes* count served and failed requests, for the alarm about failing clients. A request's
-//! `outcome_key` names the route, upstream and client under which it counts.
-//!
-//! A *core* is a worker thread, with its own connection pool and retry budget. A *table* is a
-//! snapshot of the routes and upstreams. A *slot* is a place within an upstream's
-//! `connections_max`.
-//!
 //! The futures of the less common steps are boxed, so that they do not enlarge every request's
 //! future.
 

@@ -1,13 +1,4 @@
 //! The proxy of a node: its cores, its table, its connections.
-//!
-//! A *core* is a worker thread with its own runtime. The node's *own* addresses always belong to
-//! it. A floating IP belongs to it only under a lease, whose *token* changes with each change of
-//! owner. A *group* holds connections that are drained and closed together.
-//!
-//! The node *publishes* the cluster's replicated *state*, which includes the operator's
-//! configuration, the *specification*. From the state, the proxy builds the *table* that routes
-//! requests to *upstreams*, the servers behind the proxy. A *tunnel* is an upgraded connection,
-//! such as a WebSocket. A *room* is a meeting, whose members must all reach the same upstream.
 
 mod faults;
 mod floating;

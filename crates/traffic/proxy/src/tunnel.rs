@@ -1,14 +1,9 @@
 //! Tunnels for WebSockets, other upgrades and TCP routes. A tunnel copies bytes in both directions
 //! until both sides have closed, both are idle, or this node must close it.
 //!
-//! A tunnel's *group* holds the connections of its address, and the group's *phase* tells them to
-//! drain or close. An upstream is *given up* when its tunnels must close: it is dead and has
-//! alternatives, was removed, or is no longer the primary. A *room* is a meeting. Its tunnels are
-//! asked to close when it moves, so that its clients meet again.
-//!
-//! The *primary* is the one server of a replicated service that takes writes. An upstream is in
-//! *doubt* while health probes cannot connect to it. A *lease* is this node's time-limited right to
-//! serve a floating IP.
+//! The tunnels to an upstream must close when it is dead and has alternatives, was removed, or is
+//! no longer the primary. A room's tunnels are asked to close when the room moves, so that its
+//! clients meet again.
 
 mod copy;
 mod delivery;

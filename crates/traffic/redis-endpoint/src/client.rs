@@ -3,11 +3,8 @@
 //! end all its meetings.
 //!
 //! The [`Dispatcher`] answers or forwards each command, and the [`Outbox`] returns the replies in
-//! the order of the commands. A command that may switch the server connection is *held* until all
+//! the order of the commands. A command that may switch the server connection is held until all
 //! earlier ones are answered, so that it cannot overtake them.
-//!
-//! The *endpoint* is this proxy between a host's applications and the primary Redis. A command is
-//! *repeatable* if it is idempotent, and so may be resent after a disconnect from the server.
 
 use crate::commands::{CommandClass, classify};
 use crate::dispatch::Dispatcher;

@@ -1,6 +1,5 @@
-//! Classifies commands for the *endpoint*, the proxy between a host's applications and the primary
-//! Redis. Clients normally share one server connection. After a reconnect, the endpoint resends
-//! unanswered commands if their class allows it, so those may run twice.
+//! Classifies commands. Clients normally share one server connection. After a reconnect, the
+//! endpoint resends unanswered commands if their class allows it, so those may run twice.
 
 use crate::blocking::BlockingSyntax;
 use crate::frame::CommandArguments;

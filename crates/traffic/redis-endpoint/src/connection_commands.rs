@@ -1,9 +1,5 @@
 //! Commands that concern the client's own connection. That connection terminates at the endpoint,
 //! so the endpoint answers them.
-//!
-//! The *endpoint* is the proxy between a host's applications and the primary Redis. Its
-//! *dispatcher* passes a client's other commands to a server connection, which clients with the
-//! same database and protocol normally share.
 
 use crate::commands::LocalCommand;
 use crate::frame::{CommandArguments, Protocol, bulk};

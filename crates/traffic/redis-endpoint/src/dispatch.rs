@@ -4,10 +4,6 @@
 //! Clients normally share one server connection. A client gets a *dedicated* one for `WATCH` and
 //! blocking commands, because Redis ties those to a connection. A transaction is collected here,
 //! and sent as one block at `EXEC`.
-//!
-//! The *endpoint* is this proxy between a host's applications and the primary Redis. The *outbox*
-//! returns a client's replies in the order of its commands. A *subscriber* is a further server
-//! connection for one client, which restores its subscriptions on each new server.
 
 use crate::commands::{CommandClass, LocalCommand, TransactionCommand};
 use crate::connection_commands::ClientSession;

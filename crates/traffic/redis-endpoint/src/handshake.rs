@@ -1,7 +1,4 @@
 //! The handshake at the start of every server connection.
-//!
-//! The *endpoint* is this proxy between a host's Redis clients and the current server. A
-//! `StoreDownReason` says why a server is unusable.
 
 use crate::frame::{Protocol, Scanner, command};
 use bytes::{Bytes, BytesMut};

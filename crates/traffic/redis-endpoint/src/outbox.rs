@@ -2,9 +2,6 @@
 //!
 //! Replies can be ready out of order, because the endpoint answers some commands itself while
 //! earlier ones still wait for a server. So each command gets a sequence number.
-//!
-//! The *endpoint* is this proxy between a host's Redis clients and the current server. A *batch* is
-//! a run of replies that should share one write, such as those to pipelined commands.
 
 use crate::listener::ClientWriter;
 use bytes::{Buf, BytesMut};

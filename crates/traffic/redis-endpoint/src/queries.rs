@@ -1,5 +1,5 @@
 //! Classifies the commands for which the endpoint needs a fact from the server. The client's
-//! command waits while the endpoint's *query* is under way.
+//! command waits while the endpoint's query is under way.
 
 use crate::blocking::BlockingSyntax;
 use crate::commands::CommandClass;

@@ -1,7 +1,4 @@
 //! A client's command on its way to a server, with the place for its reply.
-//!
-//! The *endpoint* is this proxy between a host's Redis clients and the current server. A client's
-//! *outbox* writes the replies to that client. A *refusal* is a temporary error from the server.
 
 use crate::blocking::{BlockingCommand, BlockingSyntax};
 use crate::commands::only_reads;

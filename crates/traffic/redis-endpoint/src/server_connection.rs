@@ -1,14 +1,8 @@
 //! The connection to the server: one per database and protocol, shared by all clients. That costs
 //! the server less than one connection per client, and clients do not notice when it is lost.
 //!
-//! The [`Route`] names the current server. If the cluster chooses the primary, the route has a
-//! *permit*: the right to use that server until an expiry time, after which another may be primary.
-//! An *outage* is a time in which no command can be sent. Commands wait in the queue meanwhile, or
-//! get *stale* replies from an optional cache of earlier values.
-//!
-//! A *request* is one client's single command, batch of commands, or transaction. Redis replies in
-//! order, so each reply belongs to the oldest sent request, the *awaited* one. A client's *outbox*
-//! writes the replies to that client. The *protocol* is RESP2 or RESP3.
+//! In an outage, no command can be sent. Commands wait in the queue meanwhile, or get stale replies
+//! from an optional cache of earlier values.
 
 mod exchange;
 mod queue;

@@ -5,13 +5,9 @@
 //! become a replica still relays messages, so it stays in use until the next server has the
 //! subscriptions.
 //!
-//! A *permit* is the time-limited right to use a server as the primary. The endpoint builds the
-//! client's *confirmations* of subscriptions itself, and drops those of the server. A confirmation
-//! waits at its *place*, a sequence number in the client's outbox, until a `PING` sent after the
+//! The endpoint builds the client's confirmations of subscriptions itself, and drops those of the
+//! server. A confirmation waits at its place in the client's outbox, until a `PING` sent after the
 //! subscription is answered.
-//!
-//! The *endpoint* is this proxy between a host's Redis clients and the current server. The *outbox*
-//! writes a client's replies in the order of their places.
 
 mod overlap;
 

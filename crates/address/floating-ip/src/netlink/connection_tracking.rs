@@ -2,10 +2,6 @@
 //!
 //! Without an entry, a relayed reply or a tickle ACK looks like a new outgoing connection. A
 //! masquerade rule then changes its source, and a strict firewall drops it.
-//!
-//! A *relayed reply* is a packet that this host sends for a connection that a former owner still
-//! serves. A *tickle ACK* makes a client notice that its connection to a lost owner is gone. A
-//! [`Flow`] is one client's connection to a floating IP.
 
 use super::kernel::socket::{NetlinkSocket, is_errno};
 use crate::connection::Flow;

@@ -1,14 +1,10 @@
-//! The rules that forward media from a floating IP to its instance, as data.
+//! The rules that forward media from a floating IP to its instance, as data. The destination port
+//! selects the instance.
 //!
-//! The *owner* is the one node that may answer for the address. Every possible owner has the rules
-//! permanently, so that a failover does not wait for them. They pass packets to and from the
-//! address only while it is on an interface of this host. That keeps other nodes silent, because
-//! the kernel removes an address whose lifetime the node no longer extends.
-//!
-//! *Media* is the audio and video of meetings. An *instance* is a meeting server, and the
-//! destination port selects it. A *kept* connection stays with its process after a planned move of
-//! the floating IP. The *relay* carries its packets through the new owner, by way of a TUN device
-//! in each process.
+//! Every possible owner has the rules permanently, so that a failover does not wait for them. They
+//! pass packets to and from the address only while it is on an interface of this host. That keeps
+//! other nodes silent, because the kernel removes an address whose lifetime the node no longer
+//! extends.
 
 use super::fence::rules::{
     DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP,

@@ -1,10 +1,4 @@
-//! Single calls to the Robot API.
-//!
-//! Robot is Hetzner's interface for dedicated servers. A *move* routes a failover address to
-//! another server. The *budget* counts an account's requests against the provider's rate limit. It
-//! *defers* a request, without sending it, once the share for that request's priority is used up.
-//!
-//! A node's `provider_server` in `cluster.toml` names the server on which the node runs.
+//! Single calls to the Robot API, Hetzner's interface for dedicated servers.
 
 use super::login::{LoginHistory, LoginHold, PasswordVersion};
 use crate::budget::{Budget, Priority, RequestBudgets};

@@ -1,15 +1,8 @@
 //! Single calls to OVH's API.
 //!
-//! The *budget* counts an account's requests against the provider's rate limit. It *defers* a
-//! request, without sending it, once the share for that request's priority is used up.
-//! `Priority::Move` has the largest share. A *move* routes a floating IP to another server.
-//!
-//! An application signs each request with the time of OVH's clock and a *consumer key*, the
-//! customer's authorisation. A service account sends a bearer *token*. The client caches the clock
-//! and the token, which are *stale* once OVH rejects them.
-//!
-//! `HttpsError::NotSent` assures the caller that a request had no effect. After `HttpsError::Lost`,
-//! the request may have taken effect.
+//! An application signs each request with the time of OVH's clock and a consumer key. A service
+//! account sends an access token. The client caches the clock and the access token, until OVH
+//! rejects them.
 
 use super::api_types::{AccessToken, ErrorBody};
 use super::credential::{Credential, findings};

@@ -1,5 +1,5 @@
 //! Checks a consumer key's permissions and expiry. By default a key expires after a day. The
-//! cluster then cannot *move* a floating IP, that is, make OVH route the address to another server.
+//! cluster then cannot move a floating IP.
 //!
 //! A *consumer key* is the credential by which an OVH customer lets an application call the API.
 //! Its *rules* list the allowed methods and paths.

@@ -2,7 +2,7 @@
 //! share OVH's rate limit with the moves of floating IPs. `background` therefore waits until the
 //! limit has room to spare.
 //!
-//! An edit takes effect once the call `refresh` *publishes* its zone.
+//! An edit takes effect once the call `refresh` publishes its zone.
 
 use super::OvhClient;
 use super::client::CallError;

@@ -1,16 +1,5 @@
 //! Keeps the `announcedIp` of this site's meeting instances up to date. A site announces a floating
 //! IP only after it has observed the address there. The intention to move it there is not enough.
-//!
-//! A meeting instance *announces* the address to which its participants must send their media. A
-//! *token* numbers one ownership of an address, and grows with each change of owner. A *routed*
-//! address stays bound at all its possible owners, and the network brings its packets to one of
-//! them.
-//!
-//! The *provider* controls the route. A *candidate* is a possible owner. A *lease* is the owner's
-//! time-limited right to answer at the address, and a *driver* holds the address on this host.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
 
 use super::floating_ip_driver::FloatingIpHandles;
 use super::provider_calls::ProviderStatusMap;

@@ -3,14 +3,6 @@
 //!
 //! One task performs all operations on an address in sequence, so that a late grant can never
 //! overtake a stop.
-//!
-//! A *grant* is the leader's permission to hold the address until a deadline, the end of the
-//! *lease*. A *token* numbers one ownership of an address, and grows with each change of owner. The
-//! *provider* here is the local mechanism that adds the address and its listeners. The *guardian*
-//! is a second process on the host, which kills a hung node and reports a crashed one.
-//!
-//! The *lease task* sends renewals to the leader, and passes the resulting grants to this driver.
-//! `BootTime` is an instant on this host's monotonic clock, which keeps counting during suspend.
 
 use super::lease_task::FloatingIpDriver;
 use crate::runtime::NodeRuntime;

@@ -1,12 +1,5 @@
 //! Starts a lease task for each floating IP that this node may own, and withdraws its driver when
 //! the node no longer may.
-//!
-//! The *lease task* renews this node's time-limited right to answer at an address. Its *driver*
-//! holds the address on this host meanwhile. An *incarnation* is one run of a node's process.
-//!
-//! The node's `supervisor`, unlike `FloatingIpSupervisor`, detects tasks that end unexpectedly. A
-//! `transient` task may finish, but its panic ends the node. `spawn_urgent` uses the threads that
-//! are reserved for work on which leases depend.
 
 use super::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle, ServedPorts};
 use super::lease_task::{AssignedDriver, FloatingIpDriver, LeaseIdentity, LeaseTask};

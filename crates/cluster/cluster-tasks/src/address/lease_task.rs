@@ -1,16 +1,6 @@
 //! Lease task of one floating IP. It renews the lease with the leader, holds the address while the
 //! lease is valid, and releases it on expiry. The pure [`LeaseClient`] makes the decisions; this
 //! module executes them.
-//!
-//! A *lease* is the owner's time-limited right to answer at the address. A *token* numbers one
-//! ownership of an address, and grows with each change of owner. An *incarnation* is one run of a
-//! node's process. In a *reload*, a new process (the *successor*) replaces the node, while the
-//! former one keeps serving its open connections.
-//!
-//! A *grant* is the leader's consent to one renewal. The message `Release` tells the leader that
-//! this node has stopped serving a token for good. A move then need not wait for the lease to end.
-//! The input `LeaseClientInput::Release` asks the client to stop serving, and then to send that
-//! message.
 
 use super::owner_watches::OwnerWatch;
 use crate::leader::controller_task::ControllerHandle;

@@ -3,20 +3,14 @@
 //!
 //! Before each call, a quorum confirms that the call is still wanted. This node may have been
 //! partitioned or stalled, so its state may be stale. [`ProviderCall::timeout`] counts from before
-//! that check. After it, no call starts and a running one is abandoned. A leader that *recalls*
-//! (cancels) the call and waits that long therefore knows that none is in flight.
+//! that check. After it, no call starts and a running one is abandoned. A leader that recalls the
+//! call and waits that long therefore knows that none is in flight.
 //!
-//! The *provider* is the hosting company whose API routes the address to one server. A *call* asks
-//! it to move the address, and calls have increasing ids. A *view* is the result of one read of the
-//! route. Its `after` is the last call that had ended before that read.
+//! A *view* is the result of one read of the route. Its `after` is the last call that had ended
+//! before that read.
 //!
-//! The *status* holds the newest view, the outcome of this node's last call, and this node's
-//! errors. Each node sends its status to the leader in *reports*, and the responses bring the views
-//! of other nodes. An *incarnation* is one run of a node's process. A *token* numbers one ownership
-//! of an address. Log lines name a call's id `errand`.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
+//! Each node sends its newest view and its last call's outcome to the leader in its reports, and
+//! the responses bring the views of other nodes.
 
 mod schedule;
 mod status;

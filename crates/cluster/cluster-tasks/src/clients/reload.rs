@@ -1,13 +1,5 @@
-//! Admits a reload only if it harms no client, and hands the connections to the relay.
-//!
-//! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
-//! serving its open connections. The *relay* passes the packets of those connections between that
-//! process and the next owner of their address.
-//!
-//! An *address* is a floating IP, and its *owner* is the one node that may answer for it. A *move*
-//! (`operation` in the replicated state) changes the owner. The former process releases its
-//! addresses, so a reload may move them. A *handover* prepares an address's connections for that
-//! move.
+//! Admits a reload only if it harms no client, and hands the connections to the relay. The former
+//! process releases its addresses, so a reload may move them.
 
 use super::ClientTraffic;
 use crate::context::NodeContext;

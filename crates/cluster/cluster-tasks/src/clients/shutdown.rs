@@ -1,13 +1,4 @@
 //! Graceful shutdown of a node.
-//!
-//! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
-//! serving its open connections. Such *kept* connections also remain after a planned move. The
-//! *relay* passes their packets through the address's present owner. To *drain* is to take no new
-//! work while the running work ends.
-//!
-//! A *lease task* renews this node's time-limited right to answer for one floating IP. The
-//! *reconciler* starts and stops those tasks. The *primary Redis* is the server that accepts writes
-//! among the Redis servers that the cluster manages.
 
 use super::ClientTraffic;
 use crate::context::NodeContext;

@@ -1,8 +1,4 @@
 //! Structured log fields for alarms.
-//!
-//! An *alarm* is a condition that needs an operator. `ip` names a floating IP, whose *owner* is the
-//! one node that may answer for it. An *upstream* is a server behind the proxy, and a *site* is a
-//! datacentre. `why` is a line of text for the operator.
 
 use twinsite_controller::{Alarm, Drift, Obstacle};
 use twinsite_model::{FloatingIpName, NodeId};

@@ -3,14 +3,6 @@
 //! The controller is pure and runs on every node, but acts only while its node is the leader.
 //! Leadership is only a hint: decisions take effect through the log and through fresh quorum
 //! rounds.
-//!
-//! A *quorum round* asks a majority of the voters to confirm that this node still leads. A
-//! *renewal* extends an owner's lease on a floating IP, and a *release* ends it. A *notice* tells
-//! logs and operators of a decision or an alarm.
-//!
-//! The controller decides which node owns each floating IP. A *report* brings it one node's
-//! observations. A *proposal* is a command for the Raft log. A *forced recovery* restarts a cluster
-//! that has lost its quorum, under a higher *generation* number.
 
 use super::move_spans::MoveSpans;
 use super::notices;

@@ -1,9 +1,5 @@
 //! Tracing spans for moves. A move is a series of log entries and not a task, so its span follows
 //! the replicated state.
-//!
-//! A *move* (`operation` in the state) gives a floating IP to the node `target`. Its *kind* is, for
-//! example, a failover or a planned switchover. Its *steps* lead from the decision to the
-//! verification by an external probe.
 
 use std::collections::BTreeMap;
 use tracing::Span;

@@ -1,8 +1,4 @@
 //! Turns controller notices into log lines and metrics.
-//!
-//! The *controller* makes the leader's decisions. A *move* gives a floating IP to a new owner, the
-//! `target`. A decision's *evidence* lists the observations behind it. An *alarm* is a condition
-//! that needs an operator.
 
 use super::alarm_fields::AlarmFields;
 use std::collections::BTreeMap;

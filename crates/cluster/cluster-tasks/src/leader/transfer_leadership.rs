@@ -1,8 +1,4 @@
 //! Transfers the leadership, and waits for the transfer of the primary Redis before a node stops.
-//!
-//! A *site* is a datacentre. The *owner* of a floating IP answers for it under a *lease*, which
-//! expires unless a leader renews it. A *fault* here is a failing disk, a wrong clock or a lack of
-//! file descriptors.
 
 use super::controller_task::ControllerHandle;
 use crate::peer::peers::PeerRpc;

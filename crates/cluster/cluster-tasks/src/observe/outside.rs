@@ -1,9 +1,7 @@
 //! Probes of the floating IPs from outside. Their result is authoritative, because they take the
 //! same path as clients.
 //!
-//! The probe at an address's main port asks for its *identity*: the responding node, and the token
-//! that numbers its ownership. A *routed* address stays bound at all its possible owners, and the
-//! network brings its packets to one of them.
+//! The probe at an address's main port asks for its *identity*: the responding node, and its token.
 
 mod pace;
 mod ports;

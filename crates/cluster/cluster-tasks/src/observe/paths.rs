@@ -1,15 +1,9 @@
 //! Measures the network path between clients and each floating IP, as a candidate and as an outside
 //! observer.
 //!
-//! A *candidate* is a node that may own the address. It judges its own way to the clients. An
-//! *observer* probes the address, and the candidates' own addresses, from another host. Only an
-//! observer *beyond the router* takes the way of real clients. A *second entrance* is a further
-//! address of the same service. While it is *closed*, it refuses clients, so that they use the
-//! first.
-//!
-//! Two optional settings of an address matter here. `probe_target` is an IP address and TCP port
-//! beyond the router, to which candidates connect to test their path. `gateway` is a router for the
-//! packets from the floating IP, which replaces the host's default route for them.
+//! A candidate judges its own way to the clients. An observer probes the address, and the
+//! candidates' own addresses, from another host. Only an observer beyond the router takes the way
+//! of real clients.
 
 mod entrance_links;
 mod own_path;

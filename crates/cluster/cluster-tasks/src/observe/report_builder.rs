@@ -1,9 +1,4 @@
 //! Builds a node's report from its probes, its drivers, and the facts about its host.
-//!
-//! A *driver* holds one floating IP on this node. A meeting instance *announces* the address to
-//! which its participants must send their media. A *room* is a meeting, and its *pin* records the
-//! *upstream*, the server behind the proxy, that hosts it. A *witness* is a node that votes, and
-//! has no proxy. An *incarnation* is one run of a node's process.
 
 use super::outside::{ExternalProbeResults, ExternalProber};
 use super::paths::PathFindings;

@@ -1,7 +1,4 @@
 //! Gives the consensus the heartbeat and the election timeouts of the agreed specification.
-//!
-//! The *specification* is the replicated copy of `cluster.toml`. A *voter* is a node that takes
-//! part in Raft's elections.
 
 use super::margins::Margins;
 use crate::runtime::NodeRuntime;

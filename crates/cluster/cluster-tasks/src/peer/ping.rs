@@ -1,7 +1,4 @@
 //! Pings the other nodes, to report which of them are reachable.
-//!
-//! A *voter* takes part in Raft's elections. An *edge node* proxies at its own addresses, and has
-//! no vote. The *lease* is the time for which an owner may serve a floating IP without a renewal.
 
 use super::margins::Margins;
 use super::peers::PeerRpc;

@@ -1,18 +1,5 @@
 //! Sends this node's observations to the leader: periodically, and immediately after a change that
 //! a failover waits for.
-//!
-//! The leader's *controller* decides from these reports. A *vote* is a node's opinion on the health
-//! of an upstream, a server behind the proxy. The leader writes the resulting verdicts to the Raft
-//! log. A *voter*, in contrast, is a node that takes part in Raft's elections. A *room* is a
-//! meeting, and *session placement* chooses its upstream.
-//!
-//! A *provider* is a hosting service whose API directs a floating IP to one node. That choice is
-//! the *routing*. A *digest* is the leader's summary for the other nodes. The *lease* is the time
-//! for which an owner may serve an address without a renewal. The *format* is the version of the
-//! cluster's stored data.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
 
 mod votes;
 

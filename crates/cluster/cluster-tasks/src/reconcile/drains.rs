@@ -1,12 +1,4 @@
 //! Starts and cancels the drains with which planned moves begin.
-//!
-//! A *token* numbers one ownership of an address, and grows with each change of owner. An
-//! *incarnation* is one run of a node's process. An address's *driver* is the task that holds the
-//! address on this node. A *handover* prepares open connections to outlive the move: the next owner
-//! will relay their packets to this process.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
 
 use crate::address::floating_ip_driver::FloatingIpHandle;
 use crate::clients::ClientTraffic;

@@ -1,9 +1,7 @@
 //! Finds the connections that a lost owner has left at this host's meeting instances. An instance
-//! that keeps them would take a returning participant for an intruder. The instances are the
-//! *upstreams*, the servers behind the proxy.
+//! that keeps them would take a returning participant for an intruder.
 //!
-//! A floating IP that `joins` another is a *second entrance* to the same service. Only *first
-//! entrances* carry media.
+//! Only first entrances carry media.
 
 use crate::address::arrivals::assignment;
 use std::collections::BTreeSet;

@@ -5,12 +5,8 @@
 //! offset with its own clock, and compares the replica's offset with those records. The result
 //! survives the loss of the primary and the leader.
 //!
-//! A *token* numbers one appointment of a primary, and an *incarnation* is one run of a Redis
-//! server. A *history* is a Redis replication ID. A *persistent* server appends its writes to a
-//! file, from which it would restart.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
+//! A *history* is a Redis replication ID. A *persistent* server appends its writes to a file, from
+//! which it would restart.
 
 use super::control::RedisObservation;
 use std::collections::VecDeque;

@@ -4,13 +4,6 @@
 //! Clocks of different hosts cannot be compared. So another node sends only a duration, and the
 //! endpoint counts it from before its own request. After the request has arrived, that node has a
 //! majority of the voters confirm the primary.
-//!
-//! The *endpoint* is the proxy through which a host's applications reach the primary Redis. A
-//! *permit* is the endpoint's time-limited right to use one primary. A *token* numbers one
-//! appointment of a primary.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
 
 use super::permits::{RENEWALS, RedisRouteUpdate};
 use crate::runtime::NodeRuntime;

@@ -1,9 +1,4 @@
 //! Reconciles the role of the local Redis server and records its status.
-//!
-//! An *incarnation* is one run of a node or of a Redis server.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
 
 use super::control::{RedisControl, RedisObservation, RedisRoleChange};
 use super::probes;

@@ -2,7 +2,7 @@
 //!
 //! Silence alone is no evidence, because a client may be asleep. The keeper therefore probes quiet
 //! clients, whose kernels answer even if their programs read nothing. It gives connections up only
-//! for one of these findings:
+//! for one of these verdicts:
 //!
 //! | finding | given up |
 //! |---|---|
@@ -12,13 +12,10 @@
 //! | clients were heard just before the move, and none has answered since | all |
 //! | clients at several addresses have stopped together, and stay silent | all, without blaming a host |
 //!
-//! A *keeper* is a process that still has the sockets of connections after their address has moved.
-//! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*.
 //! The *way* is the packets' whole path between the clients and the sockets.
 //!
-//! A *probe* is a packet from a socket that the client must acknowledge. Any packet from a client
-//! makes that client *heard*. An *answer* acknowledges new data or a recent packet, and so shows
-//! that both directions work.
+//! Any packet from a client makes that client *heard*. An *answer* acknowledges new data or a
+//! recent packet, and so shows that both directions work.
 
 use super::packet::TcpHeader;
 use std::time::Duration;

@@ -1,11 +1,7 @@
 //! The forwarder runs on every possible owner. It passes the clients' packets of kept connections
 //! to their keepers. It sends the replies only while this node may answer for the address.
 //!
-//! A *keeper* is a process that still has the sockets of connections (*flows*) after their address
-//! has moved. It lists them over its *link* to this forwarder. The kernel then *diverts* their
-//! packets to the relay, instead of resetting them. The *grants* limit a keeper to the addresses
-//! that it may own, and to their ports. An *orphan* is a connection that its keeper has lost, and
-//! whose client must be reset.
+//! A connection that its keeper has lost is an orphan, whose client must be reset.
 
 use super::addresses::AddressRoles;
 use super::blockage::Blockage;

@@ -9,22 +9,9 @@
 //! 4. The address stays until the next owner has confirmed the last connections too. Its kernel
 //!    would reset them.
 //!
-//! A *keeper* is a process that still has the sockets of connections after their address has moved.
-//! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*. A
-//! host *diverts* a connection if its kernel gives the packets to the forwarder. A *bound* socket
-//! sends and receives only through the relay. A *sweep* binds the sockets that are still unbound. A
-//! *routed* address stays configured at all its possible owners, and a hosting *provider* routes
-//! its packets to one of them. An *incarnation* is one run of a node's process. A *reload* replaces
-//! that process with a new one.
+//! A *sweep* binds the sockets that are still unbound.
 //!
-//! The *data plane* is the proxy that serves the connections. The *lease* is the owner's
-//! time-limited right to answer for the address. The keeper *lists* the connections that the
-//! forwarders must divert, and each change gives that list a new *version*. An *arrival* is the
-//! progress of an address towards its present owner. It is pending while packets may still go to an
-//! earlier owner.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
+//! Each change gives the keeper's list of connections a new version.
 
 use super::Relay;
 use super::keeper::{KeptSocket, Peer};

@@ -1,13 +1,6 @@
 //! The keeper has the sockets of kept connections. It lists them at every possible owner, and sends
 //! their replies through the one that serves the address.
 //!
-//! A *kept* connection (a *flow*) stays in this process after its address has moved. Each possible
-//! owner runs a *forwarder*, which exchanges the packets with this keeper over a *link*. A
-//! *handover* lists the sockets in repeated *sweeps* before the move. The forwarder's kernel then
-//! *diverts* their packets to the forwarder. A forwarder's *status* confirms a version of the list,
-//! and *claims* the addresses that its node holds. A *routed* address moves through the API of a
-//! hosting *provider*.
-//!
 //! The submodule `watch` probes the clients, and aborts connections whose packets do not arrive.
 
 mod watch;

@@ -1,12 +1,7 @@
 //! A link between a keeper and a forwarder: its messages, and the outbox of each end.
 //!
-//! A *keeper* is a process that still has the sockets of connections after their address has moved.
-//! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*.
-//! The *window* limits the bytes that are sent and not yet acknowledged.
-//!
-//! A keeper's *list* names the connections that it keeps. A *small* packet has at most 512 bytes,
-//! such as a TCP acknowledgement. The queue treats it as *large* if its connection has large
-//! packets waiting, or too many small ones.
+//! A *small* packet has at most 512 bytes, such as a TCP acknowledgement. The queue treats it as
+//! large if its connection has large packets waiting, or too many small ones.
 
 mod queue;
 mod window;

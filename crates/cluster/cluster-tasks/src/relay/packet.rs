@@ -1,6 +1,4 @@
-//! Reads the header of a TCP packet, so that the relay can find the packet's connection. The relay
-//! passes packets between the new owner of a floating IP and the process that still has the
-//! sockets.
+//! Reads the header of a TCP packet, so that the relay can find the packet's connection.
 
 use std::net::{IpAddr, SocketAddr};
 use twinsite_floating_ip::Flow;

@@ -3,7 +3,7 @@
 //! The database keeps two commits and one bit that marks the newer one. If that bit flipped, the
 //! database would open at the previous commit and silently lose an acknowledged entry. Each commit
 //! number is therefore also written here, without a sync. It is exact after a process crash and may
-//! lag after a power failure. Lagging is harmless, because only a database *older* than the
+//! lag after a power failure. Lagging is harmless, because only a database that is older than the
 //! watermark is rejected.
 
 use std::fs::File;

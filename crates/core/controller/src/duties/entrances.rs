@@ -1,11 +1,7 @@
 //! Closes a second entrance that serves worse than the first, and opens it again. See
 //! `docs/guides/second-entrance.md`.
 //!
-//! An *entrance* is one of two addresses that lead to the same service. A *closed* entrance refuses
-//! its clients, so that they take the first.
-//!
-//! An address's *receiver* is the node that gets its packets. An *operation* is a move of an
-//! address. `DisabledRule::hook` returns its first argument, unless a test switches that bug on.
+//! A *closed* entrance refuses its clients, so that they take the first.
 
 mod history;
 

@@ -1,11 +1,6 @@
 //! Leader placement. The Raft leader should be outside the owner's site, so that the owner's
 //! failure needs no election. A leader with a faulty disk, a wrong clock or no free file
 //! descriptors steps down. So does a leader in a partial partition.
-//!
-//! An *owner* serves a floating IP under a time-limited *lease*, which it renews at the leader. A
-//! *site* is a datacentre. A *witness* is a voter that serves no traffic. A *proposal* is a command
-//! submitted to the Raft log. A *difference* means that another node would serve an address better
-//! than its owner. The leader times a difference before it moves the address.
 
 use crate::evidence::partial_partition;
 use crate::evidence::view::View;

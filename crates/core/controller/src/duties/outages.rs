@@ -1,16 +1,7 @@
 //! Measures outages: from the last evidence that an address was served to the next. See
 //! `docs/guides/status.md`.
 //!
-//! A move first *fences* the old owner, which stops its service, and later *observes* that the
-//! target holds the address. A *token* identifies one assignment of an address. For a *routed*
-//! address, the provider brings the packets to one node, the *receiver*, which serves them without
-//! a lease. A *judgement* tells from the leader's evidence whether an address is served, down or
-//! unknown.
-//!
-//! A *lease* is the owner's time-limited right to serve, and its renewal needs a quorum. An
-//! *operation* is a move. A `View` has the replicated state and the leader's evidence at one
-//! instant. Evidence is dated by this host's `BootTime`. Records use `WallTime`, the *cluster's
-//! time*, which the leader corrects if its own wall clock keeps disagreeing.
+//! Evidence is dated by this host's `BootTime`, and records by the cluster's time.
 
 mod route_meter;
 

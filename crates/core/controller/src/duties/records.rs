@@ -1,14 +1,7 @@
 //! Records the incarnations and announced addresses that nodes report.
 //!
-//! An *incarnation* is one run of a node. A meeting instance *announces* the address to which its
-//! clients send media, and the nodes read that address back. The *token* of an announcement grows
-//! with each change of an owner, so an announcement with a lower token is outdated. An instance is
-//! an *upstream*, a server behind the proxy. Its record lets every node know the announced address,
-//! for example to show it in the API.
-//!
-//! The `View` has the leader's inputs: the replicated state and the nodes' reports. A `Subject` is
-//! the topic of a command. The leader proposes nothing more on a subject while a command is
-//! pending.
+//! An instance's record lets every node know the announced address, for example to show it in the
+//! API.
 
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;

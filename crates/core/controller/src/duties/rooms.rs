@@ -1,7 +1,6 @@
 //! Confirms rooms in use and expires the others, for the embedded session store.
 //!
-//! A *room* is a meeting, and its *pin* records the upstream that hosts it. To confirm or *touch* a
-//! room restarts the lifetime of its pin.
+//! To confirm or *touch* a room restarts the lifetime of its pin.
 
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;

@@ -1,12 +1,7 @@
 //! Ends the trial of a specification. A failure that the change can have caused undoes it, and so
 //! does a missing confirmation.
 //!
-//! A *trial* is the time after `apply --trial` in which the cluster watches the new specification.
 //! A trial that ends with a failure restores the last specification that was not on trial.
-//!
-//! A *problem* groups everything that is wrong for one cause. An *operation* is a running move of
-//! an address. `view.now` is the leader's monotonic clock. `view.wall()` is the cluster's time, in
-//! which the replicated state stores the trial's end. `me` is the leader.
 
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;

@@ -1,4 +1,4 @@
-//! Chooses the *writer* of each route with `primary_only`: the one server that its clients use.
+//! Chooses the writer of each route with `primary_only`.
 //!
 //! A choice stays until its server is unfit and another server is fit. Each node's own probes keep
 //! the clients from an unfit writer meanwhile.

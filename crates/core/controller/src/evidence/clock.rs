@@ -6,9 +6,6 @@
 //! Every node estimates the cluster's time from the state and its own boot clock. It uses its wall
 //! clock while that agrees with the estimate. If the leader's wall clock keeps disagreeing, the
 //! leader corrects the cluster's time by a command, which also moves the running timers.
-//!
-//! A *proposal* is a command that the leader submits to the Raft log, stamped with the cluster's
-//! time. The controller adds the proposal to `effects`, which its caller carries out.
 
 use super::leader_term::Subject;
 use crate::controller::Controller;

@@ -1,15 +1,7 @@
 //! One grade for each candidate of an address. Moves, ranking, readiness, alarms and the headline
 //! read it, and judge no evidence themselves. See `docs/explanation/partial-failures.md`.
 //!
-//! A *candidate* is a node that may own the address: the owner or a standby. A *routed* address is
-//! one whose packets the provider brings to one host. The *probe target* is a configured host
-//! beyond the router, to which the candidates connect. Grades and impacts sort the worst first.
-//!
-//! A *finding* is one reason why a candidate is not good. Its *grade* is `Dead` if the node can
-//! serve no client, and `Impaired` if the fault is partial or the evidence indirect. Either grade
-//! makes an owner yield to a better candidate. The finding's *impact* is the effect on clients if
-//! that node is the owner. The *carrier* is the signal on a network cable. `Outside` is the
-//! evidence from other nodes' probes and from the clients' traffic.
+//! A dead or impaired owner yields to a better candidate.
 
 pub(crate) mod entrance;
 pub(crate) mod finding;

@@ -1,9 +1,5 @@
 //! Lookup tables, so that no decision scans everything. They are rebuilt for a specification, and
 //! updated for a revision.
-//!
-//! The *specification* is the cluster's agreed configuration, and a *revision* is one version of
-//! the replicated state. An *upstream* is a server behind the proxy. Its *verdict* is the health
-//! that the nodes agree on.
 
 use super::routes::RouteTable;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,7 @@
 //!
 //! `judgement` has the rule. This file gathers the rule's evidence, and keeps the results until
 //! that evidence changes. A route is *troubled* at a node unless it is plainly served or not probed
-//! yet. A *candidate* is a node that may own an address.
+//! yet.
 
 mod judgement;
 mod table;

@@ -2,13 +2,9 @@
 //! the trial of a new specification read this. An address is served while any of its routes is;
 //! `routes` judges each route.
 //!
-//! For a *routed* address, the provider brings the packets to one node, the *receiver*. That may
-//! still be a former owner. Any other address is served only while its owner *holds* it under the
-//! *token* of the current assignment. An *entrance* is one of two addresses that lead to the same
-//! service. The second entrance can be *closed*, and then refuses connections on purpose.
-//!
-//! A *finding* is a fault of a node, or a lack of evidence. Its *impact* is the effect on clients.
-//! An *observer* is another node that probes the address from outside.
+//! For a routed address, the provider brings the packets to one node, the *receiver*. That may
+//! still be a former owner. Any other address is served only while its owner holds it under the
+//! current token.
 
 use super::contact::Contact;
 use super::grade::{self, Impact, Outside};

@@ -1,19 +1,5 @@
 //! Alarms: conditions that need an operator. An alarm is raised when its condition persists, and
 //! cleared when it ends.
-//!
-//! The *owner* of an address is the node to which the state assigns it, under a *token* that
-//! identifies this assignment. A *holder* reports that it really has the address. A *drift* is a
-//! difference between the state and such observations. The *breaker* is the limit on automatic
-//! failovers, and is open once that is reached.
-//!
-//! A second *entrance* is a further address of the same service, at the other site. While it is
-//! *closed*, it refuses connections, so that clients take the first address. A *provider* is a
-//! hosting company whose API routes an address to a host.
-//!
-//! A *candidate* is a node that may own an address, and a *standby* is one that does not own it
-//! now. A candidate's *grade* says how well the node serves the address, or would. An *operation*
-//! is a move of an address. An *upstream* is a server behind the proxy, such as a meeting server
-//! (an *instance*). An *incarnation* is one run of a node.
 
 use super::notice::{Alarm, Drift, Obstacle};
 use crate::evidence::grade::{self, Evidence, Impact, Outside};

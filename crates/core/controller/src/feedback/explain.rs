@@ -1,18 +1,4 @@
 //! `explain`: the current state of an address, with structured reasons.
-//!
-//! A *candidate* is a node that may own the address: the owner or a *standby*. Its *grade* says how
-//! well it serves the address, or would. A *finding* is one reason for a lower grade.
-//! `grade::fault` returns the worst fault of the node itself, and ignores the health of its site. A
-//! *drawback* is such a fault that another candidate does not share.
-//!
-//! Each node sends *reports* of its observations to the leader. An *absent* node can take no
-//! address. An *unprepared* node is not ready or lags behind the replicated state. An *unfit* node
-//! is either, or has a drawback. The *rules* are the safety checks before a move.
-//!
-//! A *token* identifies one assignment of the address to an *incarnation*, which is one run of a
-//! node. The owner's *lease* is its right to serve for a limited time, and each *grant* of the
-//! leader renews that lease. A *provider* is a hosting company whose API routes the address to a
-//! host.
 
 use super::explanation::{
     CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,

@@ -1,13 +1,5 @@
 //! The most important fact about the cluster. Every display shows this one, so that they cannot
 //! disagree.
-//!
-//! An *operation* is a move of a floating IP to a new owner. Other nodes *probe* the address by
-//! connecting to it from outside. The address's *impact* is the worst effect on clients, judged
-//! from those probes and the owner's own checks. An alarm is *raised* once its condition has
-//! persisted. A *drift* is a difference between the agreed state and an observation.
-//!
-//! Two addresses that lead to the same service are its *entrances*. The second *joins* the first,
-//! and refuses connections while it is *closed*.
 
 use super::explanation::Forecast;
 use super::notice::{Alarm, Drift};

@@ -1,19 +1,4 @@
 //! `--plan`: a dry run of a move.
-//!
-//! The *fence* makes sure that the old owner is silent before the target gets the next *token*, the
-//! number of its assignment. In a planned move the old owner first *drains*: it finishes its
-//! requests, or *keeps* its connections. The new owner then *relays* their packets to that
-//! *keeper*.
-//!
-//! The owner's *lease* is its right to serve for a limited time, which the leader renews. An owner
-//! *releases* its token by declaring that it has stopped serving. Its *guardian*, a second process
-//! on the host, does so if the owner exits. An owner is *gone* after a release, after a restart, or
-//! when its lease has ended.
-//!
-//! A node is *heard* while the leader has a fresh report from it. The report's *load* counts
-//! *rooms* (meetings) and *tunnels* (`WebSocket` and TCP connections). The *rules* are the safety
-//! checks before a move. An *operation* is a move, and a *command* is an entry of the replicated
-//! log.
 
 use super::prediction::{self, Prediction};
 use crate::evidence::view::View;

@@ -1,16 +1,6 @@
 //! Sorts everything that is wrong into problems: one for each cause, with its consequences.
 //!
-//! A *symptom* is one fact that is wrong now. Its `unserved` address is down. Its `unreached`
-//! address is down too, or may not lead to its owner. Its `node_fault` is a node that cannot serve
-//! clients, with the reason. Nodes with the same reason share one problem.
-//!
-//! An `Alarm` value describes a *condition* that needs an operator. The leader *raises* the alarm
-//! only once that condition has persisted. An operator's *pause* suspends automatic moves. The
-//! *breaker* limits automatic failovers, and is *open* once the limit is reached.
-//!
-//! A *candidate* is a node that may own an address: the owner or a *standby*. A *voter* counts
-//! towards the quorum. A *provider* is a hosting company whose API routes an address to a host. An
-//! *upstream* is a server behind the proxy, and its *verdict* is its agreed health.
+//! Nodes that cannot serve clients for the same reason share one problem.
 
 mod changes;
 mod symptoms;

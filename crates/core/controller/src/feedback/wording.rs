@@ -1,17 +1,6 @@
 //! The words for headlines, problems and alarms. Every display and every notification uses these.
 //!
-//! The *headline* is the most important fact about the whole cluster. A *problem* is one cause with
-//! the alarms that it explains. An *entrance* is one of two addresses that lead to the same
-//! service. A change on *trial* is undone automatically if it makes the service fail.
-//!
-//! A `Summary` is the leader's headline with all problems, the most important first. A problem's
-//! `conditions` are its alarms, in the same order. A problem is *critical* if users notice it. The
-//! newest change of the specification is mentioned beside a problem that it can have caused.
-//!
-//! The *owner* is the node to which a floating IP is assigned, and an *operation* is a move to
-//! another owner. A *provider* is a hosting company whose API routes an address to a host. An
-//! *upstream* is a server behind the proxy. A *drift* is a difference between the replicated state
-//! and an observation.
+//! The newest change of the specification is mentioned beside a problem that it can have caused.
 
 mod alarms;
 mod no_quorum;

@@ -1,16 +1,7 @@
 //! The leader's side of the lease protocol: decides which owner may keep serving. See
 //! `docs/explanation/how-it-works.md`.
 //!
-//! A *quorum round* confirms that this node still leads, and that its state is current. A *token*
-//! identifies one assignment of an address. A move *revokes* the token, and an owner that has
-//! stopped *releases* it. `DisabledRule` seeds bugs for the simulation; otherwise `is_seeded` is
-//! false, and `hook` returns its first argument.
-//!
-//! A *lease* is the owner's right to serve for a limited time. The owner asks for it with a
-//! *renewal*, whose `CallId` identifies the request to answer. A token belongs to one
-//! *incarnation*, which is one run of a node. The *guardian* is a second process on the host, which
-//! releases the token when the owner exits. A *proposed* command awaits its commit to the
-//! replicated log.
+//! A *quorum round* confirms that this node still leads, and that its state is current.
 
 use super::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::input::{CallId, ProposalId, QuorumRoundError, RoundId};

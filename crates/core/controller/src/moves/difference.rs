@@ -1,18 +1,7 @@
 //! The one rule that moves an address from a running owner: an impaired or dead owner yields to a
 //! candidate with a better grade, after a delay and the back-off.
 //!
-//! A *candidate* is a node that may own the address. Its *grade* says how well it serves the
-//! address, or would, and a greater grade is better. A *finding* is one reason for that grade, and
-//! `Evidence` is the finding's source. `Evidence::Site` concerns the upstreams of a node's site,
-//! and all other evidence the node itself. The *back-off* keeps an address from returning soon to a
-//! node that has lost it for a fault.
-//!
-//! An *observer* is another node that probes the address from outside. The *carrier* is the signal
-//! on a network cable. A *routed* address is one whose packets the hosting provider brings to one
-//! host. A *token* identifies one assignment of the address.
-//!
-//! `DisabledRule` seeds bugs for the simulation. Otherwise `is_seeded` is false, and `hook` returns
-//! its first argument.
+//! The *back-off* keeps an address from returning soon to a node that has lost it for a fault.
 
 use crate::evidence::grade::{self, Evidence, Finding, Outside};
 use crate::evidence::leader_term::DifferenceTimers;

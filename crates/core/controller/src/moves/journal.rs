@@ -1,29 +1,10 @@
 //! The journal of a move: derives the next commands from the recorded step. The logic is
 //! level-triggered, so that a new leader can resume at any step.
 //!
-//! A planned move first lets the old owner *drain* its requests. The *fence* then makes sure that
-//! this owner is silent, and the target is assigned the next *token*. Finally the leader *observes*
-//! that the target holds the address, waits until the meeting instances *announce* the right
-//! address for media, and has another node *verify* the address from outside.
-//!
-//! An *absent* node can take no address at all. An *unprepared* node is not ready or lags behind
-//! the state. An *unready* node is unprepared, or has a fault that another candidate does not
-//! share.
-//!
-//! An *operation* is the record of a move in the replicated state. The leader changes that record
-//! by *proposing* commands to the replicated log. Each node sends *reports* to the leader, and
-//! `View::observed` returns what a fresh report says about an address. A node's *grade* says how
-//! well the node would serve the address. The hosting provider brings a *routed* address to one
-//! host.
-//!
-//! A token identifies one assignment to an *incarnation*, which is one run of a node. The owner's
-//! *lease* is its right to serve for a limited time. A *release* declares that the owner has
-//! stopped serving. An owner is *gone* after a release, after a restart, or when its lease has
-//! ended.
-//!
-//! The *rules* are the safety checks before a move, and `overrides` names those that an operator
-//! has waived. Two rules restrict automatic moves: an operator's *pause*, and the *breaker*, which
-//! limits the number of failovers.
+//! A planned move first lets the old owner drain its requests. The fence then makes sure that this
+//! owner is silent, and the target is assigned the next token. Finally the leader observes that the
+//! target holds the address, and waits until the meeting instances announce the right address for
+//! media. Another node then verifies the address from outside.
 
 use super::next::NextAction;
 use super::owner_state::{self, OwnerState};

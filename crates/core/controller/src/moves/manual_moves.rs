@@ -1,15 +1,4 @@
 //! Moves requested by an operator: target selection and the reasons for a rejection.
-//!
-//! In a *switchover*, the owner finishes its requests before it gives up the address. In a
-//! *failover*, the owner at once loses the right to renew its lease. A *forced* move replaces an
-//! owner from before a forced recovery of the cluster. Each such recovery begins a new
-//! *generation*.
-//!
-//! An owner is *gone* once it has given up the address, has restarted, or has let its lease end. A
-//! node is *heard* while the leader has a fresh *report* of its observations. An *absent* node can
-//! take no address. An *unfit* node is absent, is not ready, or has a fault that another candidate
-//! does not share. The *rules* are the safety checks before a move, and `overrides` names those
-//! that the operator waives.
 
 use super::owner_state;
 use super::placement::{self, Candidate, Preference};

@@ -1,13 +1,7 @@
 //! Whether the committed owner of an address can still serve under its token.
 //!
-//! A *token* identifies one assignment of the address to an *incarnation*, which is one run of a
-//! node. A restarted node therefore cannot use its former token. The *holder* is the process that
-//! serves under the token. Its *guardian* is a second process on the host, which releases the token
-//! when the holder exits.
-//!
-//! A *release* tells the leader that serving under the token has stopped for good. A *lease* is the
-//! right to serve for a limited time, and each *grant* of the leader renews that lease. In a
-//! *reload*, a node replaces its process on purpose.
+//! A token belongs to one incarnation, so a restarted node cannot use its former token. An owner is
+//! *gone* after a release, after a restart, or when its lease has ended.
 
 use crate::evidence::view::View;
 use crate::lease::messages::ReleaseSource;

@@ -1,20 +1,8 @@
 //! Placement: decides which node should own an address, and why a move should begin.
 //!
-//! An *incarnation* is one run of a node, and an owner's *successor* is a later run of the same
-//! node. A *routed* address is one whose packets the provider brings to one host. A *drawback* is a
-//! fault that another candidate does not share. An *absent* node can take no address, and an
-//! *unprepared* one is not ready or lags behind the state. An *unfit* node is either, or has a
-//! drawback.
-//!
-//! A node's *grade* says how well the node serves the address, or would. Each node sends *reports*
-//! of its observations to the leader. A *voter* counts towards the quorum. An *upstream* is a
-//! server behind the proxy, and its *verdict* is its agreed health. A *token* identifies one
-//! assignment of the address. In a *reload*, a node replaces its process on purpose.
-//!
-//! The *safety rules* check the target's readiness, its site's health, and access to the session
-//! store and the provider. Two more restrict automatic moves: an operator's *pause*, and the
-//! *breaker*, which limits the number of failovers. `DisabledRule::hook` returns its first
-//! argument, unless the simulation seeds that bug.
+//! A *drawback* is a fault that another candidate does not share. An *absent* node can take no
+//! address, and an *unprepared* one is not ready or lags behind the state. An *unfit* node is
+//! either, or has a drawback.
 
 use super::crash_loop;
 use super::difference::{self, Difference};

@@ -1,5 +1,4 @@
-//! Reconciles the provider's routing of an address with its committed owner. A *provider* is a
-//! hosting company, and a *call* is one request to its API that routes the address to a host (see
+//! Reconciles the provider's routing of an address with its committed owner (see
 //! `twinsite_model::state::provider_call`). The logic is level-triggered: it compares the observed
 //! routing with the owner, regardless of the cause of a difference. The replicated state records
 //! each call, so that a new leader can resume.
@@ -8,15 +7,6 @@
 //! has queried the provider since. The provider may still be busy with that call, or with one made
 //! from its console. The newest view of any node counts, regardless of its age, so that a rate
 //! limit on reads blocks no move.
-//!
-//! The leader assigns a call to one *incarnation* (run) of a node, for the owner's *token*, which
-//! identifies that assignment of the address. To *recall* a call is to cancel it. Calls are
-//! numbered from 1.
-//!
-//! An owner is *revoked* once a move has ended its right to the address. A node is *silent* if the
-//! leader gets no reports from it. A `NextAction` has commands for the replicated log, or says what
-//! the leader waits for and until when. `DisabledRule::hook` returns its first argument, unless the
-//! simulation seeds that bug.
 
 use super::next::NextAction;
 use crate::evidence::view::View;

@@ -1,11 +1,6 @@
 //! The safety rules that guard every move. See `docs/guides/moves.md`.
 //!
-//! The function of each rule returns whether the move may begin, and a reason for operators. The
-//! *breaker* is the limit on automatic failovers, and is *open* once that is reached.
-//! `DisabledRule::hook` returns its first argument, unless the simulation seeds that bug.
-//!
-//! The *owner* is the node to which an address is assigned. A *failover* moves the address away
-//! from a failed owner. A *failback* returns the address to its preferred site.
+//! The function of each rule returns whether the move may begin, and a reason for operators.
 
 use super::rule_result::RuleResult;
 use super::{breaker, provider_calls};

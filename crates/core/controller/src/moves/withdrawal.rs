@@ -1,14 +1,6 @@
 //! Withdraws addresses that the specification changes or removes while a node may still serve them.
 //! A move first fences the last token. The specification then takes effect: a changed address goes
 //! to its target, and the move of a removed address is aborted.
-//!
-//! A *token* identifies one assignment of an address. To *fence* it is to make sure that its owner
-//! no longer serves, by its release or by the end of its lease.
-//!
-//! An *operation* is the record of a running move in the replicated state. Its steps decide the
-//! move, drain the old owner if planned, fence that owner, and issue the target's token. The later
-//! steps confirm the result. `operation.fence` and `operation.token` are set once their steps are
-//! done. A `NextAction` has commands for the replicated log, or says what the leader waits for.
 
 use super::journal::{self, FenceProgress};
 use super::next::NextAction;

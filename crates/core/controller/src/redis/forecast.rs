@@ -1,8 +1,4 @@
 //! Predicts whether the managed Redis would survive the loss of a host.
-//!
-//! The *managed Redis* is a primary and its replicas on the hosts of some nodes. The leader chooses
-//! the primary. A node reports its own host's Redis as `server`, and its probes of the servers as
-//! `access`.
 
 use crate::evidence::view::View;
 use crate::report::redis_faults::access_fault;

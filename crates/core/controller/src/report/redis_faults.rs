@@ -1,7 +1,4 @@
 //! Describes the faults of the managed Redis that the reports show.
-//!
-//! The *managed Redis* is a primary and its replicas on the hosts of some nodes. A node reports its
-//! own host's Redis to the leader as `server`, and its probes of the servers as `access`.
 
 use super::{NodeReport, RedisAccess, RedisAccessFailure, RedisMemory, RedisView};
 use twinsite_model::{NodeId, State};

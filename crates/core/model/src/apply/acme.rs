@@ -1,11 +1,7 @@
 //! Commands of automatic HTTPS.
 //!
-//! An *authority* issues certificates by the ACME protocol. A certificate is identified by its host
-//! names, and is *wanted* while the specification asks for exactly those names. An *order* is one
-//! attempt to obtain a certificate.
-//!
-//! The *specification* is the agreed configuration. A *revision* is the log index of a command, and
-//! a certificate's record has the revision of its last change.
+//! A certificate is identified by its host names, and is wanted while the specification asks for
+//! exactly those names.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

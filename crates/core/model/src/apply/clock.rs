@@ -1,13 +1,7 @@
 //! Corrections of the cluster's time.
 //!
-//! The *cluster's time* follows the leader's wall clock, and otherwise never goes back. The state's
+//! The cluster's time follows the leader's wall clock, and otherwise never goes back. The state's
 //! deadlines and timestamps refer to it, so a correction must shift them too.
-//!
-//! A *pause* stops automatic moves of floating IPs, and an *operation* is one move. A *drill*
-//! rehearses a scenario on the live cluster. A *trial* is a change of the configuration (`spec`)
-//! that the cluster undoes if the service fails. An *outage* is a time in which an address's
-//! clients were not served. A *drain* keeps new *rooms* (meetings) away from an *upstream*, a
-//! server behind the proxy.
 
 use super::Effect;
 use crate::event::Event;

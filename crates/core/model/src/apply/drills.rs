@@ -1,11 +1,7 @@
 //! Drills on the live cluster. Only one runs at a time, it has a deadline, and it never blocks
 //! other work.
 //!
-//! A *drill* is a rehearsed scenario, such as a switchover. The *runner* is the node that conducts
-//! it. An *incarnation* is one run of a node's process.
-//!
-//! `State::wall` is the cluster's agreed time. Texts have length limits, because they become part
-//! of the replicated state.
+//! Texts have length limits, because they become part of the replicated state.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

@@ -1,11 +1,4 @@
 //! Closes and opens second entrances.
-//!
-//! *Entrances* are addresses that lead to the same service. A *second* entrance names the *first*
-//! in its key `joins`. A *closure* is the time in which a second entrance refuses its clients. It
-//! is *manual* if an operator ordered it, and otherwise comes from the leader's controller.
-//!
-//! The *controller* makes the cluster's automatic decisions. It closes a second entrance that
-//! serves worse than the first.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

@@ -1,8 +1,7 @@
 //! Retention of finished moves.
 //!
-//! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
-//! older format the older rules apply, because members with older programs must compute the same
-//! state.
+//! Under an older format the older rules apply, because members with older programs must compute
+//! the same state.
 
 use crate::format::Format;
 use crate::ids::FloatingIpName;

@@ -1,13 +1,5 @@
 //! Rules for members: a node id permanently identifies one machine, and a withdrawn certificate
 //! stays withdrawn.
-//!
-//! An *incarnation* is one run of a node's process. A *retired* node has been removed permanently.
-//! A *format* is a numbered version of the replicated log and state. Each includes the earlier
-//! ones, and a greater one is newer.
-//!
-//! A *member* is a node in the *specification*, the agreed configuration. A *provider call* asks
-//! the hosting provider to reroute a floating IP. A *drill* rehearses a scenario on the live
-//! cluster.
 
 use super::HandlerResult;
 use super::refusal::Refusal;

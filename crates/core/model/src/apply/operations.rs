@@ -1,24 +1,8 @@
 //! Transitions of the move journal. Each checks the order of steps, so that even a faulty leader
 //! cannot issue a token before the old owner is fenced.
 //!
-//! An *operation* is one move of a floating IP, and its *journal* records the steps. The owner may
-//! answer for the address only under a time-limited *lease*. The *fence* is the step that makes
-//! sure that the old owner is silent. A *token* identifies one ownership, and grows with each
-//! change of owner. An *incarnation* is one run of a node.
-//!
-//! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
-//! older format the older rules apply, because members with older programs must compute the same
-//! state.
-//!
-//! The steps are `Decide`, `Drain`, `Fence`, `Move`, `Observe`, `Announce` and `Verify`, and
-//! compare in that order. Only a planned move has the *drain*, in which the old owner finishes its
-//! work. `Announce` waits until the meeting servers give their clients the right address. In
-//! `Verify`, an external probe confirms that the address answers with the new token.
-//!
-//! A *proposal* is a log entry: a command with its author `by`. The *controller* is the leader's
-//! automation, as opposed to an operator. `self.wall` is the replicated time, which follows the
-//! leader's clock. A handler returns an effect for the proposer, and events for the state's
-//! watchers.
+//! Under an older format the older rules apply, because members with older programs must compute
+//! the same state.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

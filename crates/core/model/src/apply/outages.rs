@@ -1,8 +1,7 @@
 //! Records outages.
 //!
-//! An *outage* is a time in which the clients of a floating IP were not served. It is *lasting*
-//! while it has no end. The leader proposes the records. They inform operators, and no failover
-//! decision depends on them.
+//! The leader proposes the records. They inform operators, and no failover decision depends on
+//! them.
 
 use super::Effect;
 use crate::event::Event;

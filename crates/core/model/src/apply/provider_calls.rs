@@ -1,10 +1,8 @@
 //! The journal of provider calls. Each address has at most one call in progress, and no call starts
 //! under a token older than the owner's.
 //!
-//! A *call* asks the hosting provider to route a floating IP to a node. The last call wins there,
-//! even a stale one. A call without a reported outcome is therefore *recalled*, so that it can no
-//! longer start, and then *waited out* until its timeout. A *token* identifies one ownership of the
-//! address, and an *incarnation* one run of a node.
+//! The last call wins at the provider, even a stale one. A call without a reported outcome is
+//! therefore *recalled*, so that it can no longer start, and then *waited out* until its timeout.
 //!
 //! Before a call, the node confirms through a quorum that the order is still valid. A recall makes
 //! that confirmation fail. The timeout runs on the node's clock, from before the confirmation.

@@ -1,13 +1,6 @@
 //! Commands that select the primary of the managed Redis.
 //!
-//! The cluster *manages* Redis servers on its nodes' hosts, and one of them, the *primary*, takes
-//! the writes. A *token* identifies one appointment of a primary, and its epoch grows with each.
-//! Nodes use the primary under time-limited *permits*. It is *fenced* once no node can use it any
-//! more. The *mode* says whether writes need a replica.
-//!
-//! A token also has the cluster's *generation*, which grows with each forced recovery or restore.
-//! An *incarnation* is one run of a Redis server. A restarted server has different data, and no
-//! longer counts as the appointed primary.
+//! A restarted server has different data, and no longer counts as the appointed primary.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

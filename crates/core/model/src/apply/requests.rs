@@ -1,16 +1,13 @@
 //! Checks that precede every command, and the records behind them: request ids and the revisions of
 //! objects.
 //!
-//! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
-//! older format the older rules apply, because members with older programs must compute the same
-//! state.
+//! Under an older format the older rules apply, because members with older programs must compute
+//! the same state.
 //!
-//! A *revision* is the log index of a change. An *object* is the specification, a floating IP or an
-//! upstream. A caller names the revisions that it has read, so that its command fails after a
-//! concurrent change.
+//! An *object* is the specification, a floating IP or an upstream. A caller names the revisions
+//! that it has read, so that its command fails after a concurrent change.
 //!
-//! A *proposal* is a log entry: a command with such conditions. Its *request id* is an API caller's
-//! idempotency key. The id's *digest* identifies the call, and so tells a retry from a reused key.
+//! The digest of a request id identifies the call, and so tells a retry from a reused id.
 
 use super::Admission;
 use super::refusal::Refusal;

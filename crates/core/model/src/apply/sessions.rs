@@ -1,9 +1,8 @@
 //! The *embedded* session store, which keeps the placement of rooms in the replicated state. The
 //! alternative store is Redis, whose scripts follow the same rules.
 //!
-//! A *room* is a meeting, and its *pin* records the upstream server that hosts it. A *writer* is a
-//! node that places or confirms rooms, and presents the session *token* that it knows. The token
-//! grows when a floating IP moves, so a writer that has missed a move is rejected.
+//! A node that places or confirms rooms presents the session token that it knows. The token grows
+//! when a floating IP moves, so a node that has missed a move is rejected.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

@@ -1,15 +1,11 @@
 //! Changes to the specification, and the rules that keep them safe on a running cluster.
 //!
 //! The *wanted* specification is the one last applied. The one *in force* differs from it while a
-//! change to a held address is postponed. An address may be *held* until its owner is *fenced*,
-//! that is, known to be silent. The leader begins a move to fence the owner of such an address.
+//! change to a held address is postponed. An address may be held until its owner is fenced. The
+//! leader begins a move to fence the owner of such an address.
 //!
-//! A *token* identifies one ownership of an address, and its *epoch* counts the changes of owner. A
-//! *lease* is an owner's time-limited right to answer for the address.
-//!
-//! The *format* is the version of the replicated data that the cluster has agreed to use. Under an
-//! older format the older rules apply, because members with older programs must compute the same
-//! state.
+//! Under an older format the older rules apply, because members with older programs must compute
+//! the same state.
 
 use super::HandlerResult;
 use super::refusal::Refusal;

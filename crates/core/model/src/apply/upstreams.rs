@@ -1,16 +1,6 @@
 //! Commands about upstreams: verdicts, drains, resolved and announced addresses.
 //!
-//! An *upstream* is a server behind the proxy. Its *verdict* is the health that the nodes agree on,
-//! and the *evidence* has one line for each observing node. During a *drain*, an upstream gets no
-//! new work while its present work ends.
-//!
-//! An *instance* is an HTTP upstream that hosts meetings. It *announces* to its clients the address
-//! for their *media*, that is, audio and video. The *token* of such a record is the cluster's
-//! session token under which the address was derived. It grows whenever a floating IP changes its
-//! owner.
-//!
-//! The *specification* is the agreed configuration. `upstream_names` fails only while the cluster
-//! has none. The *format* is the agreed version of the replicated data.
+//! The record of an announced address has the session token under which the address was derived.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};

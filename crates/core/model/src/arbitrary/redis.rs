@@ -1,9 +1,4 @@
-//! Arbitrary commands and states of the managed Redis, for property tests. *Managed* means that the
-//! cluster selects the primary.
-//!
-//! A *token* identifies one appointment of a primary, and the *epoch* grows with each appointment.
-//! An *incarnation* is one run of a Redis process. A switch is *fenced* once no node can use the
-//! old primary. `by` names the requester, and `wall` generates a wall-clock time.
+//! Arbitrary commands and states of the managed Redis, for property tests.
 
 use super::values::{node, text, token, wall};
 use crate::ids::Epoch;

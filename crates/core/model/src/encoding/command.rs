@@ -1,21 +1,7 @@
 //! Converts commands to and from the protobuf messages of the replicated log. [`Command`] explains
 //! each command.
 //!
-//! The messages keep older names: an *errand* is a call to the hosting provider, and a *life* is an
-//! incarnation, one run of a node.
-//!
-//! An *operation* is one move of the floating IP that `ip` names. A *token* identifies one
-//! ownership of a floating IP. The *fence* makes sure that the former owner is silent. A *lease* is
-//! an owner's time-limited right to answer. The *breaker* limits automatic failovers. The
-//! *generation* grows with each forced recovery or restore.
-//!
-//! An *upstream* is a server behind the proxy, and its *verdict* is its agreed health. An upstream
-//! *announces* an address to its clients. A *room* is a meeting, and its *pin* names the upstream
-//! that hosts the room.
-//!
-//! The *specification* is the agreed configuration. A *trial* is a change of the specification that
-//! the cluster undoes if the service fails. An *entrance* is one of two addresses of the same
-//! service. A *drill* rehearses a failure.
+//! The messages keep older names: `errand` for a provider call, and `life` for an incarnation.
 //!
 //! A field that ends in `_ms` is a Unix time in milliseconds. A field that ends in `_ns` is a
 //! duration in nanoseconds.

@@ -1,9 +1,8 @@
 //! The exact bytes of each format: `golden/v1/*.bin` and so on. `golden/README.md` explains how to
 //! add files.
 //!
-//! A *format* is a version of the replicated log and state. A *golden file* holds a sample as the
-//! first program of its format wrote it. Later programs must write and read the same bytes, because
-//! versions mix during an upgrade.
+//! A *golden file* holds a sample as the first program of its format wrote it. Later programs must
+//! write and read the same bytes, because versions mix during an upgrade.
 
 mod names;
 

@@ -1,25 +1,6 @@
 //! Converts the replicated state to and from its protobuf snapshot. [`State`] explains each field.
 //!
-//! A *format* is a numbered version of the replicated log and state. Each includes the earlier
-//! ones, and a greater one is newer. A format bundles unrelated additions, and its constant is
-//! named after only one of them.
-//!
-//! The messages keep older names: an *errand* is a call to the hosting provider, and a *life* is an
-//! incarnation, one run of a node. A *dynamic* upstream is a host name that stands for one upstream
-//! per resolved address.
-//!
-//! A *revision* is the log index of a change. A *token* identifies one ownership of a floating IP.
-//! The *fence* makes sure that the former owner is silent. A *lease* is an owner's time-limited
-//! right to answer. The *breaker* limits automatic failovers. The *generation* grows with each
-//! forced recovery or restore.
-//!
-//! An *upstream* is a server behind the proxy, and its *verdict* is its agreed health. An upstream
-//! *announces* an address to its clients. A *room* is a meeting, and its *pin* names the upstream
-//! that hosts the room.
-//!
-//! The *specification* is the agreed configuration. A *trial* is a change of the specification that
-//! the cluster undoes if the service fails. An *entrance* is one of two addresses of the same
-//! service. A *drill* rehearses a failure.
+//! The messages keep older names: `errand` for a provider call, and `life` for an incarnation.
 
 use super::command::{read_addresses, write_addresses};
 use super::fields::{

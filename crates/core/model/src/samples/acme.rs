@@ -1,12 +1,7 @@
 //! Test values for automatic HTTPS and dynamic upstreams.
 //!
-//! A *command* changes the cluster's replicated state. The *issuer* is the one node that orders
-//! certificates. An *authority* is a certificate authority, identified by its ACME directory URL.
-//! An *upstream* is a server behind the proxy; a *dynamic* one stands for every address of a host
-//! name. A *rewrite* changes a request's path or query.
-//!
-//! The *golden files* hold the encoded bytes of these values, so that tests notice a change of the
-//! stored form. Add new values, and never change existing ones.
+//! The golden files are generated from these values, so add new ones and never change existing
+//! ones.
 
 use super::{spec, state_with_redis};
 use crate::acme::{

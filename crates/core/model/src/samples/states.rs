@@ -1,20 +1,7 @@
 //! Sample states, each with the additions of one format.
 //!
-//! A *format* is a numbered version of the replicated log and state. Each includes the earlier
-//! ones, and a greater one is newer.
-//!
-//! The *golden files* hold the encoded bytes of these values, so that tests notice a change of the
-//! stored form. Add new values, and never change existing ones. The values only fill the fields,
-//! and need not be consistent with each other.
-//!
-//! An *operation* moves a floating IP to another owner. Its *drain* lets running work end, and its
-//! *fence* makes sure that the former owner is silent. A *token*, `generation.epoch`, identifies
-//! one ownership. An *incarnation* is one run of a process. The *breaker* limits automatic
-//! failovers.
-//!
-//! An *upstream* is a server behind the proxy, and its *verdict* is its agreed health. A draining
-//! upstream gets no new work. An upstream *announces* to its clients the address for audio and
-//! video. A *room* is a meeting, and its *pin* records the upstream that hosts it.
+//! The golden files are generated from these values, so add new ones and never change existing
+//! ones. The values only fill the fields, and need not be consistent with each other.
 
 use super::{spec, spec_with_edge, spec_with_media, spec_with_redis, spec_with_windows, upstream};
 use crate::certificates::Withdrawal;

@@ -1,7 +1,7 @@
 //! Dynamic upstreams: each address of a host name is an upstream of its own.
 //!
-//! Such an upstream for one address is a *replica*. An *upstream* is a server behind the proxy. The
-//! cluster works with the replicas, so that it tracks the health of each address separately.
+//! Such an upstream for one address is a *replica*. The cluster works with the replicas, so that it
+//! tracks the health of each address separately.
 
 use super::{ClusterSpec, UpstreamSpec};
 use crate::ids::{NAME_LENGTH_MAX, UpstreamName};

@@ -1,9 +1,9 @@
 //! Media ports. Each instance has its own range, so that all instances can be reached at one
 //! address.
 //!
-//! *Media* is the audio and video of meetings. An *upstream* is a server behind the proxy, and each
-//! HTTP upstream counts as an *instance* of the meeting server. An instance has an *explicit* range
-//! in `media_ports`, or else gets the next free *block* of `media.ports`.
+//! *Media* is the audio and video of meetings. Each HTTP upstream counts as an *instance* of the
+//! meeting server. An instance has an explicit range in `media_ports`, or else gets the next free
+//! block of `media.ports`.
 
 use super::ClusterSpec;
 use super::values::port_range::PortRange;

@@ -1,5 +1,4 @@
-//! Validation of a specification, the cluster's configuration from `cluster.toml`. A *finding* is
-//! an error or a warning, and names the key and the remedy.
+//! Validation of a specification. Each finding names the key and the remedy.
 
 mod acme;
 mod basic_auth;

@@ -1,12 +1,7 @@
 //! The record of outages: times in which clients of a floating IP, or of one of its routes, were
 //! not served. No decision depends on it.
 //!
-//! An *operation* is one move of a floating IP, and its *journal* has the times of its steps. A
-//! *first placement* is a move without a former owner.
-//!
-//! A move is *planned* if an operator or a policy chose its time. An address is *routed* if the
-//! network brings its packets to one host only. The *format* is the agreed version of the
-//! replicated state, and `Format::EXCLUSIONS` introduced this record.
+//! A move is *planned* if an operator or a policy chose its time.
 
 use crate::format::Format;
 use crate::ids::{FloatingIpName, RouteName};

@@ -1,14 +1,8 @@
 //! Records recent observations and decides when an incident report is due. No I/O; the caller
 //! passes the time.
 //!
-//! The *controller* runs on the leader, and decides on moves of floating IPs. Its *notices* report
-//! decisions and *alarms*, the conditions that need an operator. The policy `observe_only` makes
-//! the controller log its decisions without acting.
-//!
-//! An address's owner must keep renewing its *lease*, the time-limited right to answer. In a *near
-//! failover*, the owner was silent for over half a lease, but renewed in time. A *blocked* failover
-//! is a needed move that has no candidate, or that a safety *rule* forbids. For example, one rule
-//! requires enough healthy upstreams at the target's site.
+//! In a *near failover*, the owner was silent for over half a lease, but renewed in time. A blocked
+//! failover is a needed move that has no candidate, or that a safety rule forbids.
 
 use super::report;
 use std::collections::{BTreeMap, VecDeque};

@@ -1,12 +1,4 @@
 //! Builds the report of a real incident.
-//!
-//! A *drill* rehearses a scenario, such as a switchover, on the live cluster. A *token* numbers one
-//! ownership of an address, and grows with each change of owner. A move is *verified* once a probe
-//! has reached the address under its new token.
-//!
-//! An *operation* is one move, and its *journal* records the steps, which a report calls *phases*.
-//! A *gap* is a time in which clients got no response. A drill ends with an *audit* of the
-//! cluster's invariants, and compares its times and counts with maxima (`limits` and `counts`).
 
 use super::recorder::{IncidentSubject, LineKind, TimelineLine};
 use std::collections::BTreeMap;

@@ -1,9 +1,7 @@
 //! Writes incident reports to the node's data directory.
 //!
 //! An *incident* is an unplanned failover, including one that was blocked or nearly happened. Its
-//! report has the format of a *drill*, a rehearsed failure. The *recorder* keeps recent
-//! observations and schedules the reports. The *controller* decides on failovers while this node
-//! leads, and its *notices* report decisions and alarms.
+//! report has the format of a drill's report.
 
 use super::recorder::{IncidentObservation, IncidentRecorder, LocalIncarnation, is_reportable};
 use std::path::{Path, PathBuf};

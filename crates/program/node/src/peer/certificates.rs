@@ -1,8 +1,5 @@
 //! Both sides of the peer calls for automatic HTTPS: private keys, and a node's readiness for
 //! challenges.
-//!
-//! A *challenge* is the request by which a certificate authority checks that the cluster serves a
-//! host name. A *witness* is a node that votes, and has no proxy.
 
 use super::client::CallPriority;
 use super::{PeerClient, PeerError, pb};

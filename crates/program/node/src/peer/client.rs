@@ -1,8 +1,6 @@
 //! Client for calls to other nodes.
 //!
-//! A *lease* is a node's time-limited right to serve a floating IP. The node renews it by calls to
-//! the leader, so a delayed call can cost the address. The *specification* is the cluster's agreed
-//! configuration.
+//! A node renews its leases by calls to the leader, so a delayed call can cost the address.
 
 use super::caller_header::CallerHeader;
 use super::pb::{self, node_service_client::NodeServiceClient};

@@ -1,19 +1,8 @@
 //! Converts the reported paths and faults to and from protobuf. A newer node may send names that
 //! this version does not know.
 //!
-//! An *observer* is a node that probes a floating IP from another host. A *candidate* is a node
-//! that may own the address. The leader uses their reports to judge whether clients reach the
-//! owner. A report has three kinds of evidence about paths.
-//!
-//! `path`, which the wire calls `own`, is a candidate's check of its own way to the clients. A
-//! missing carrier is one possible fault. `bounded` truncates the explanation.
-//!
-//! `observer` has the results of probes. A *small* probe tests one port, and a *large* one reveals
-//! packet loss or a wrong MTU.
-//!
-//! The rest concerns real clients, for each port. `last_clients` is the time since the node last
-//! accepted one. `last_routed_clients` counts only *routed* clients, which came from outside the
-//! host's networks, and so prove that the way through the router works.
+//! `last_routed_clients` counts only the clients from outside the host's networks, which prove that
+//! the way through the router works.
 
 use super::pb;
 use super::wire::{LIST_MAX, MalformedMessage, bounded};

@@ -1,12 +1,5 @@
 //! Carries a relay's channel over TLS. It uses the peer port, but not gRPC, whose threads renew the
-//! leases. A *lease* is a node's time-limited right to serve a floating IP.
-//!
-//! After a planned move, the former owner of an address (the keeper) still serves its open
-//! connections. The relay passes their packets between the keeper and the new owner.
-//!
-//! A *link* is one TLS stream between those two nodes. A *flow* is a client's TCP connection or UDP
-//! flow. The wire has its floating IP in `address`, and the client's address and both ports in
-//! `connection`, a `RollConnection`.
+//! leases.
 
 use super::pb;
 use super::wire::{self, MalformedMessage};

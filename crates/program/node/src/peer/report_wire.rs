@@ -1,23 +1,8 @@
-//! Converts reports and their answers to and from protobuf. Each node reports its observations,
-//! from which the leader decides on health and failovers. Parsing checks names and addresses, and
+//! Converts reports and their answers to and from protobuf. Parsing checks names and addresses, and
 //! limits the length of some lists and texts.
 //!
-//! Some fields have other names on the wire. An `errand` is a call to a provider, and a `life` is
-//! the incarnation of a Redis server. A `stranger` is a foreign host that responds at a floating
-//! IP.
-//!
-//! A *vote* is a node's opinion of an upstream's health. A *token* numbers one ownership of an
-//! address, and grows with each change of owner. A meeting instance *announces* the address to
-//! which its participants must send their media. The *endpoint* is the proxy through which a host's
-//! applications reach the primary Redis.
-//!
-//! An *incarnation* is one run of a process. A *room* is a meeting, and the *session store* records
-//! which instance hosts it. That store is Redis, or is *embedded* in the replicated state. A
-//! *tunnel* is a proxied WebSocket or TCP connection.
-//!
-//! A *provider* is the hosting company that routes a floating IP to a node. A *routing* is the
-//! provider's answer about that route, and its *reader* the node that asked. `provider_requests`
-//! counts the recent requests of all nodes, which share the providers' rate limits.
+//! Some fields have other names on the wire: `errand` for a provider call, and `life` for the
+//! incarnation of a Redis server.
 
 use super::path_wire::{
     clients, clients_to_pb, faults, faults_to_pb, paths_to_pb, port_number, with_paths,

@@ -1,8 +1,4 @@
 //! Server for calls from other nodes.
-//!
-//! A *proposal* is an entry for the Raft log, and a *revision* is the log index of a change. The
-//! *controller* makes the leader's decisions. A *witness* votes, but serves no traffic. A *dynamic
-//! upstream* is a backend's host name, whose resolved addresses the cluster records.
 
 use super::pb::{self, node_service_server::NodeService, node_service_server::NodeServiceServer};
 use super::report_wire;

@@ -1,10 +1,4 @@
 //! Converts between domain types and protobuf. Incoming values are checked and bounded.
-//!
-//! A *room* is a meeting, and its *pin* records the upstream that hosts it. A *session command*
-//! changes pins. It carries a *token* that grows with each move, so that the state can reject a
-//! node that has missed one.
-//!
-//! The embedded *session store* keeps pins in the replicated state, and proposes those commands.
 
 use super::pb;
 use std::net::IpAddr;

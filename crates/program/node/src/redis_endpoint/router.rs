@@ -1,11 +1,4 @@
 //! Chooses the server for the endpoint's commands: by the settings, by Sentinels, or by permits.
-//!
-//! The *endpoint* is the proxy through which a host's applications reach the primary Redis. A
-//! *permit* is the endpoint's time-limited right to use one primary.
-//!
-//! The *route* names the server that gets the commands, or says why there is none. The *settings*
-//! are the endpoint's part of the agreed configuration, which the node stores in its data
-//! directory. *Sentinels* are Redis's own failover monitors.
 
 use crate::peer::PeerClient;
 use crate::tasks::{redis_credentials, redis_server};

@@ -1,13 +1,5 @@
 //! This node's implementation of the public API, backed by its state, its controller and its
 //! consensus.
-//!
-//! The *controller* makes the cluster's decisions from the nodes' periodic *reports*, and acts only
-//! on the leader. A *revision* numbers a version of the replicated state. The *lease* is the time
-//! for which an owner may serve a floating IP without a renewal.
-//!
-//! An *upstream* is a server behind the proxy, and its *verdict* is the health that the nodes agree
-//! on. A *room* is a meeting, and its *pin* records the upstream that hosts it. A room with a pin
-//! is *placed*. The *session store* holds the pins, in the replicated state or in Redis.
 
 pub(crate) mod callers;
 mod certificates;

@@ -2,19 +2,6 @@
 //!
 //! The node exits if a `vital` task ends, or if a `transient` one panics. It continues without an
 //! `optional` one.
-//!
-//! The *guardian* is a second process on the host, which kills a hung node and reports a crashed
-//! one. In a *reload*, a new process (the *successor*) replaces the node, while the former one
-//! keeps serving its open connections. A *witness* is a node that votes, and has no proxy. A
-//! meeting instance *announces* the address to which its participants must send their media. The
-//! *Redis endpoint* is the proxy through which a host's applications reach the primary Redis.
-//!
-//! At `announced.endpoint`, the instances fetch the address to announce. An *upstream* is a server
-//! behind the proxy, and `sessions` records which upstream hosts each meeting. A *lease* is the
-//! time-limited right to hold a floating IP. A *routed* address moves through the API of a hosting
-//! *provider*. The *local program* is another program that uses the floating IPs, configured in
-//! `[program]`. An *incarnation* is one run of a node. `dial` translates an agreed address to the
-//! one that this host must connect to.
 
 use super::address::connections;
 use super::address::guardian_handle::GuardianTimeouts;

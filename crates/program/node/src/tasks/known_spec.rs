@@ -1,10 +1,7 @@
 //! Stores the agreed specification in the data directory: for the next start, the guardian and the
 //! Redis endpoint.
 //!
-//! The *specification* is the cluster's agreed copy of `cluster.toml`. The *guardian* kills a hung
-//! node, and the *endpoint* is the proxy through which applications reach the primary Redis. Both
-//! are separate processes without the replicated state. A *dynamic upstream* is one host name that
-//! stands for a server at each of its addresses.
+//! The guardian and the endpoint are separate processes without the replicated state.
 
 use super::Raft;
 use std::sync::Arc;

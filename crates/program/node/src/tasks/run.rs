@@ -1,15 +1,4 @@
 //! Starts a node: data directory, guardian, consensus and proxy.
-//!
-//! An *incarnation* is one run of a node's process. In a *reload*, a new process (the *successor*)
-//! replaces the node, while the former one keeps serving its open connections. A *token* grows with
-//! each move of an address, and its *generation* with each forced recovery or restore.
-//!
-//! The *guardian* is a second process on the host. The *urgent* runtime has dedicated threads for
-//! the guardian's connection, the disk and the consensus, so that other work cannot delay them. The
-//! *relay* carries the packets of connections that stay at a former process after a move or a
-//! reload. A *provider* is a hosting company whose API routes an address to a host. An *upstream*
-//! is a server behind the proxy, such as a meeting *instance*. The setting `dial` translates an
-//! agreed address to the one that this host must connect to.
 
 use super::address::floating_ip_deps;
 use super::address::paths::KernelProbeSender;

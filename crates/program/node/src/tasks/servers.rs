@@ -1,14 +1,5 @@
 //! A node's listeners other than the proxy's: for peers, the public API, Prometheus and local
 //! meeting instances.
-//!
-//! The node exits if a `vital` or `permanent` task ends. The *urgent runtime* has threads of its
-//! own, which clients' traffic cannot occupy. The *relay* carries the packets of connections that
-//! stay at a former owner, their *keeper*, after a move.
-//!
-//! A *lease* is a node's time-limited right to serve a floating IP. A *drill* is a rehearsal, such
-//! as a move and its return. `incoming` accepts TCP connections within limits, and `secured` adds
-//! TLS. `record_task_progress` notes the time of a server's last connection in the node's table of
-//! tasks.
 
 pub(crate) mod incoming;
 pub(crate) mod renewal;

@@ -2,7 +2,7 @@
 //!
 //! Two hosts may have the address on their interfaces if one of them blocks it. This happens with a
 //! frozen owner, whose kernel blocks the address long before it removes it. Two hosts must never
-//! both *answer* (the invariant "No double answer" in `docs/explanation/safety.md`).
+//! both answer (the invariant "No double answer" in `docs/explanation/safety.md`).
 
 use super::Evidence;
 use super::recorder::OwnerPeriod;

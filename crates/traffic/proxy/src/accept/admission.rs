@@ -1,11 +1,9 @@
 //! Admission control: limits connections by the configured maximum and the available descriptors.
 //! Some rejected clients get an overload response.
 //!
-//! A *permit* counts one connection or HTTP/2 request against a limit until it is dropped. At a
-//! full node, a newcomer may get a *provisional* permit from a small reserve. Its first request
-//! then closes a connection of a client that has many more.
-//!
-//! The *specification* is the cluster's agreed configuration. A *core* is one worker thread.
+//! A permit counts one connection or HTTP/2 request against a limit until it is dropped. At a full
+//! node, a newcomer may get a *provisional* permit from a small reserve. Its first request then
+//! closes a connection of a client that has many more.
 
 use super::fair_share::{Applicant, ClientKey, FairShare, SharePermit};
 use super::port_role::Service;

@@ -1,7 +1,7 @@
 //! Reads the `ClientHello` on a port that TCP routes share with HTTPS. It stays in the input.
 //!
-//! A *TCP route* passes a whole connection to an *upstream*, a server behind the proxy. The server
-//! name and the ALPN protocols choose the route. A connection that matches no TCP route is HTTPS.
+//! The server name and the ALPN protocols choose the route. A connection that matches no TCP route
+//! is HTTPS.
 
 use super::admission::LogThrottle;
 use super::client_io::ClientIo;

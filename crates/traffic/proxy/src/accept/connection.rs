@@ -1,17 +1,4 @@
 //! One client connection, from its first byte to its end.
-//!
-//! A *group* holds the connections of one address. Its *phase* tells them to serve, to drain, to
-//! close, or that they are *kept*: they finish their work after the address has moved or the node
-//! has reloaded. Only the group of a floating IP has a lease.
-//!
-//! A connection's *permit* counts it against the node's limit. A full node revokes permits to make
-//! room for other clients.
-//!
-//! A *lease* is the node's time-limited right to answer for an address. A close is *planned* in a
-//! planned move, and *involuntary* if the lease is lost or about to be lost.
-//!
-//! A `Core` is the state of one worker thread, and its *table* has the current routes and limits. A
-//! *TCP route* passes a whole connection to a backend. A *tunnel* relays an upgraded connection.
 
 use super::admission::Admission;
 use super::client_body::ClientBody;

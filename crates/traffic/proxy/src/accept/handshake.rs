@@ -1,12 +1,5 @@
 //! The first steps on a connection: the PROXY protocol header from a load balancer, the choice of a
 //! TCP route, and TLS.
-//!
-//! A *TCP route* passes a whole connection to an upstream, without HTTP. A port's *role* follows
-//! from whether it has TLS and TCP routes: `Http` has neither, `Https` and `Tcp` have one, and
-//! `SharedTls` has both.
-//!
-//! An *upstream* is a server behind the proxy. A `Core` is the state of one worker thread, with the
-//! current routing table and the TLS settings.
 
 use super::client_hello::{self, Hello, HelloError};
 use super::client_io::{ClientIo, ClientTimeouts};

@@ -1,8 +1,8 @@
 //! The stream on which hyper serves HTTP/1.1. It adds what hyper lacks: lenient request targets,
 //! interim responses, and notice of a completed flush.
 //!
-//! A *charge* is the estimated size of a buffer, which counts towards its client's memory limit.
-//! hyper does not reveal the size of its buffer, so this stream estimates it from the reads.
+//! hyper does not reveal the size of its buffer, so this stream estimates the buffer's charge from
+//! the reads.
 
 use super::client_io::ClientTimeouts;
 use super::client_stream::ClientStream;

@@ -1,5 +1,4 @@
 //! Reads through one buffer per core, so that mostly idle connections need no buffer of their own.
-//! A *core* is a worker thread of the proxy.
 
 use bytes::{Bytes, BytesMut};
 use std::cell::RefCell;

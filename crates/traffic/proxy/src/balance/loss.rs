@@ -1,4 +1,5 @@
-//! Decides whether an unhealthy upstream is lost. Only the tunnels to a lost upstream are closed.
+//! Decides whether an unhealthy upstream is *lost*: this node also finds it gone or hung. Only the
+//! tunnels to a lost upstream are closed.
 //!
 //! A full accept queue looks like a dead host to a new connection. So while probes cannot connect,
 //! the kernel sends keep-alives on the open ones. The node reads whether they are acknowledged.

@@ -4,14 +4,7 @@
 //! Affinity is a preference. A request that names a room goes to the room. A request whose
 //! preferred upstream is unusable is balanced like any other.
 //!
-//! A *room* is a meeting, which lives on one upstream. A *sid* is the id of a Socket.IO session,
-//! which only the upstream that issued it knows. An upstream is *lost* if it is unhealthy, and this
-//! node also finds it gone or hung.
-//!
-//! An *upstream* is a server behind the proxy. A *tunnel* is an upgraded connection to it, usually
-//! a WebSocket. `Core` is the state that the requests of one worker thread share. Its `sids` has
-//! the issuers of sessions, and `live` has the rooms with tunnels on this node. Its `rooms` knows
-//! each room's upstream, and also asks other nodes for an unknown sid.
+//! A *sid* is the id of a Socket.IO session, which only the upstream that issued it knows.
 
 mod cookie;
 mod sid;

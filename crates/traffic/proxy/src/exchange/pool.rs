@@ -1,8 +1,6 @@
-//! One core's pool of connections to *upstreams*, the servers behind the proxy.
+//! One core's pool of connections to upstreams.
 //!
-//! A *core* is a worker thread with its own runtime. A *target* is an upstream's address with its
-//! protocol settings. Only a target that is configured for *h2c*, HTTP/2 without TLS, can get
-//! HTTP/2. A target may want a *PROXY header*, which begins a connection and names the client.
+//! Only a target that is configured for h2c, HTTP/2 without TLS, can get HTTP/2.
 
 use super::http1::Http1Connection;
 use super::upload::RequestBody;

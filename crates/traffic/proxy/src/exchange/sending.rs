@@ -1,17 +1,8 @@
 //! Sends a request on a connection to an upstream, and waits for the response head.
 //!
-//! An *upstream* is a server behind the proxy, and a *route* has the operator's settings for a
-//! request. An `Exchange` is the state of one proxied request. Its `table` is the routing table,
-//! with the configured limits. Its `guards` account for the request, and can send interim (1xx)
-//! responses to the client. Its `finish` has the client's HTTP version and the worker thread's
-//! state (`core`).
-//!
 //! A request is *overdue* after the route's `overdue_after`, but waits on until `response_timeout`.
 //! An overdue request can count towards the alarm about failing clients. If the route sets
 //! `eject_latency`, the request also counts towards taking its upstream out of use.
-//!
-//! An upstream is *lost* if it is unhealthy, and this node also finds it gone or hung. The
-//! upstream's `load` holds that state.
 
 use super::headers;
 use super::http1::{self, HeadLimits, Http1Connection, ProtocolViolation, UpstreamError};

@@ -1,8 +1,5 @@
 //! The request body that is sent to an upstream, with a size limit, an idle timeout and a minimum
 //! rate.
-//!
-//! An *upstream* is a server behind the proxy. The operator sets the idle timeout with
-//! `body_idle_timeout`, whose default is `DEFAULT_TIMEOUT`, one minute.
 
 use super::streams::DEFAULT_TIMEOUT;
 use crate::accept::client_body::{BodyError, ClientBody};

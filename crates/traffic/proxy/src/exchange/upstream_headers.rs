@@ -2,9 +2,6 @@
 //!
 //! They are generated while being written and the originals stay unchanged, because a request may
 //! be retried on another upstream.
-//!
-//! An *upstream* is a server behind this proxy. A *trusted proxy* is in front of this one, and the
-//! operator lists its address in `trusted_proxies`.
 
 use super::headers::{
     self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP,

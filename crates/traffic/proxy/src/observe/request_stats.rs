@@ -3,9 +3,6 @@
 //!
 //! A core writes only its own counters, so counting is a plain addition and no cache line moves
 //! between cores.
-//!
-//! A *core* is a worker thread. A *route* is a rule for serving certain requests, and an *upstream*
-//! is a server behind the proxy.
 
 use super::metrics_page::MetricsPage;
 use parking_lot::{Mutex, MutexGuard};

@@ -1,13 +1,4 @@
 //! Accepts, drains and closes the connections of floating IPs.
-//!
-//! The *lease* is this node's time-limited right to answer for an address. Its *token* changes with
-//! each change of owner. A *group* holds connections that are drained and closed together. In a
-//! planned move, a *handover* keeps connections alive by relaying their packets through the next
-//! owner.
-//!
-//! A group's *phase* tells its connections whether to serve, drain or close. A *drain* lets running
-//! requests finish. A *tunnel* is an upgraded connection, such as a WebSocket. A *core* is a worker
-//! thread. The *table* has the configured routes, ports and limits.
 
 use super::Proxy;
 use crate::accept::group::{CloseMode, ConnectionCounts, CountGuard, CounterKind, Group, Phase};

@@ -1,11 +1,8 @@
 //! Connections that outlive their floating IP or their node: after a planned move, and after a
 //! reload.
 //!
-//! A node may answer for a floating IP only while it has the *lease*. Before a planned move, the
-//! *handover* binds each socket to the *relay*, which passes its packets through the next owner. A
-//! *group* holds connections that are drained and closed together. An address's `keepable` group
-//! has the admitted clients from other hosts, and only that group is kept. A *tunnel* is an
-//! upgraded connection, such as a WebSocket.
+//! Before a planned move, the handover binds each socket to the relay. An address's `keepable`
+//! group has the admitted clients from other hosts, and only that group is kept.
 
 use super::Proxy;
 use super::floating::{CLOSE_TIMEOUT, close_groups};

@@ -1,15 +1,7 @@
 //! Activates routing tables, and gives up lost upstreams.
 //!
-//! The cluster's replicated *state* has the verdicts and the operator's configuration, the
-//! *specification*. The *table* follows from the state, and routes requests to *upstreams*, the
-//! servers behind the proxy. A *tunnel* is an upgraded connection, such as a WebSocket to a
-//! meeting's *room*. A *review* is one call of `review_upstreams`.
-//!
-//! The *verdict* is an upstream's health as the nodes agree on it. An unhealthy upstream is *lost*
-//! once this node finds it gone or hung. A lost upstream is *given up* if each of its routes has an
-//! alternative. Its tunnels watch that flag, and close.
-//!
-//! An upstream's `load` holds this node's state for the upstream, and outlives tables.
+//! A lost upstream is *given up* if each of its routes has an alternative. Its tunnels watch that
+//! flag, and close.
 
 use super::Proxy;
 use crate::balance::loss::Reachability;

@@ -1,5 +1,5 @@
-//! Sets the rules for *sessions*, the connections of TCP routes. A *deposed* server of a route with
-//! `primary_only` must have none.
+//! Sets the rules for the sessions of TCP routes. A deposed server of a route with `primary_only`
+//! must have none.
 
 use super::Proxy;
 use crate::route::table::{RoutingTable, Upstream, UpstreamLoad};

@@ -1,8 +1,7 @@
 //! A request that waits for a blocking thread: for files, or for the check of its password.
 //!
 //! Routing (`forward::dispatch`) never waits. It returns the work that it needs, and runs again in
-//! a new *round* when that is done. The request's *memo* carries the results from round to round.
-//! Each round gives a `Dispatch`: a response, a request to an upstream, or more blocking work.
+//! a new round when that is done. The request's *memo* carries the results from round to round.
 
 use super::body::{ResponseBody, ResponseGuards, UpstreamBody};
 use super::direct_response::RequestError;

@@ -1,9 +1,8 @@
 //! The response body that is sent to a client, and the statistics recorded when it ends.
 //!
-//! The *idle timeout* limits the silence of the source, and the *stall timeout* the time for which
-//! a client does not read. A *quiet* stream, such as gRPC or server-sent events, may be silent
-//! until its upstream is *lost*: unhealthy, and found gone or hung. The *backlog* is the data
-//! buffered at the source, which a *charge* counts towards the client's memory limit.
+//! The idle timeout limits the silence of the source, and the stall timeout the time for which a
+//! client does not read. A *quiet* stream, such as gRPC or server-sent events, may be silent until
+//! its upstream is lost.
 
 use super::compress::Encoder;
 use super::files::FileBody;

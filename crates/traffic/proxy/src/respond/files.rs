@@ -3,9 +3,8 @@
 //!
 //! All disk access runs on the runtime's blocking threads.
 //!
-//! A file is *hidden* if the route's `hide` matches it, and then counts as absent. It is *public*
-//! if all users may read it, and it is none of the node's own files, such as keys and
-//! configuration. A *copy* is a precompressed file beside the original, such as `app.js.gz`.
+//! A file is *hidden* if the route's `hide` matches it, and then counts as absent. It is public if
+//! all users may read it, and it is none of the node's own files, such as keys and configuration.
 
 mod body;
 mod lookup;

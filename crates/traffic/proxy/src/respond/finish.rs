@@ -1,12 +1,7 @@
 //! Completes a response: headers, compression, counters and the access log.
 //!
 //! A response is counted three times: by `set_status` for its route's statistics, by `Core::count`
-//! for the node's metrics, and by `record` as an *outcome* for the alarm about failing clients.
-//!
-//! A *group* has the connections that came in at one address. The group is *leaving* while its
-//! address is drained or closed, or after the address has moved to another node. A *drain* lets
-//! running requests end before their connections close. A *lease* is this node's time-limited right
-//! to answer for a floating IP.
+//! for the node's metrics, and by `record` for the alarm about failing clients.
 
 use super::body::{ResponseBody, ResponseGuards};
 use super::compress::EncodingPreference;

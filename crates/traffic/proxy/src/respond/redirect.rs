@@ -1,9 +1,5 @@
 //! Builds the target of a redirect. A value from the request stays within the part of the URL where
 //! the template has it.
-//!
-//! The *template* is the route's `redirect.to`: text with variables, as in `https://{host}{uri}`.
-//! `Parameter` is one decoded query parameter, and `Capture` a group of the route's `path_regex`.
-//! `Query` is the whole query, and `OriginalQuery` the same before any rewrite.
 
 use crate::route::match_input::MatchInput;
 use crate::route::rewrite::{in_path, in_query};

@@ -4,9 +4,6 @@
 //! occupy a core. `may_search` charges it for a regular expression, and `may_scan` for a cheaper
 //! search for fixed text. Beyond the budget both return false, and the router rejects the request.
 //! *Folded* text is in lower case.
-//!
-//! `MatchInput` is the request before any header edits. Its `memo` keeps the budget and the values
-//! that routing computes on first use. A repeated header has one *line* for each occurrence.
 
 use super::match_input::{FREE_BYTES, MatchInput};
 use super::rewrite;

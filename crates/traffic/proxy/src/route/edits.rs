@@ -1,5 +1,5 @@
 //! The header edits of a route. They are prepared once, when the routing table is built. Only
-//! *templates* with variables, such as `{host}`, are evaluated for each request.
+//! templates with variables, such as `{host}`, are evaluated for each request.
 
 use super::match_input::MatchInput;
 use super::rewrite::replace_matches;

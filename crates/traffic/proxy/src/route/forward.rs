@@ -1,17 +1,5 @@
-//! Routes one request and produces its response. An *exchange* (`exchange.rs`) then sends a proxied
-//! request to an *upstream*, a server behind the proxy.
-//!
-//! A request's *origin* is its real client, scheme and port, which a trusted proxy may report. Its
-//! *guards* count it as running, and write its statistics and log entry when they are dropped. A
-//! *room* is a meeting, whose clients must all reach one upstream.
-//!
-//! The *lease* is the node's time-limited right to answer for a floating IP. Its *token* changes
-//! with each change of owner.
-//!
-//! `Core` is the state of one worker thread, and `Context` that of one client connection. The
-//! connection's *group* has the lease of the floating IP, or none at the node's own addresses. A
-//! node is *full* at its limit of connections. A request is `Unanswerable` if its values give no
-//! valid target or response.
+//! Routes one request and produces its response. An exchange (`exchange.rs`) then sends a proxied
+//! request to an upstream.
 
 use super::basic_auth::{BasicAuth, Login};
 use super::client_address::Origin;

@@ -1,8 +1,5 @@
 //! Determines a single host for a request, so that the route and the upstream always see the same
 //! one.
-//!
-//! The *upstream* is the server behind the proxy. An *absolute target* is a whole URL in the
-//! request line, as in `GET http://example.org/ HTTP/1.1`.
 
 use http::header::{self, HeaderValue};
 use http::uri::Authority;

@@ -1,7 +1,4 @@
 //! The request properties that routes match on and templates use.
-//!
-//! A *template* is configured text with variables, such as `https://{host}{uri}`. A *target* is a
-//! request's path and query.
 
 use super::client_address::Origin;
 use super::host::Host;

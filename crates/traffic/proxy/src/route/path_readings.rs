@@ -3,8 +3,7 @@
 //! Some take `\` for `/`, as URL parsers of Node.js do. Servlet containers drop the part of a
 //! segment after `;`. Many ignore a final slash, and a file server has several paths for one file.
 //!
-//! A *target* is a percent-encoded path with its query. The *normal* path is decoded, with slashes
-//! merged and dot segments resolved. An *upstream* is a server behind the proxy.
+//! The *normal* path is decoded, with slashes merged and dot segments resolved.
 
 use super::match_input::MatchInput;
 use super::rewrite::{encode_path, strip_prefix};

@@ -3,10 +3,6 @@
 //! Values from the request are percent-encoded where they are inserted, so they cannot end the
 //! path, the query or the request line. A rewritten path never has a `..` segment, so it cannot
 //! leave a prefix that the rewrite adds.
-//!
-//! A *target* is a path with its query. A *template* is configured text with variables from the
-//! request, such as `/v2{path}`. `clean_path` merges repeated slashes and resolves `.` and `..`.
-//! `normalize_path` also decodes the path.
 
 use super::match_input::MatchInput;
 use super::path_readings::has_segment;

@@ -1,11 +1,4 @@
 //! The routing table: all data that requests need, derived from the replicated state.
-//!
-//! A route is *closed* if it denies access, by an error response or a password. No other spelling
-//! of a path may bypass such a route. A *verdict* is an upstream's health as the nodes agree on it.
-//!
-//! An *upstream* is a server behind the proxy. *Ejection* makes this node avoid an upstream whose
-//! requests fail, without waiting for a verdict. A *room* is a meeting, whose clients must all
-//! reach one upstream.
 
 mod closed;
 mod sessions;

@@ -1,9 +1,7 @@
 //! The worker of one core: a thread with its own runtime, listeners and upstream connections.
 //!
-//! A worker listens at the node's *own* addresses, which are all but the floating IPs. Their
-//! connections form the *group* `own`, which is drained and closed as a whole. A *permit* counts a
-//! connection against the node's limit. A listener may *hand over* a new connection to a less busy
-//! core. A port's *role* tells whether the port serves HTTP, HTTPS or TCP routes.
+//! A worker listens at the node's own addresses, which are all but the floating IPs. Their
+//! connections form the group `own`, which is drained and closed as a whole.
 
 use super::context::{ConnectionGuard, Core};
 use super::cores::{AcceptedConnection, Cores};

@@ -1,8 +1,8 @@
 //! Copies the bytes of a tunnel in both directions.
 //!
-//! *Up* is from the client to the upstream, and *down* is the reverse. A *room* is the meeting that
-//! a WebSocket belongs to. The relay follows the WebSocket frames towards the client, because it
-//! can insert a close frame only between two of them.
+//! *Up* is from the client to the upstream, and *down* is the reverse. The relay follows the
+//! WebSocket frames towards the client, because it can insert a close frame only between two of
+//! them.
 //!
 //! An error never overtakes data. If one side fails, the other side first gets all bytes that have
 //! arrived from the failed one.

@@ -1,12 +1,6 @@
 //! The connections of TCP routes: connects an upstream, and starts the tunnel.
 //!
-//! A *TCP route* passes a whole connection to an upstream, and the *tunnel* copies its bytes. There
-//! is no protocol for an error message, so a client that cannot be served gets a reset. A *slot* is
-//! a place within an upstream's `connections_max`.
-//!
-//! `Core` is the state of this worker thread, and `Context` that of the client's connection. A
-//! *group* holds the connections of one address, and its *phase* tells them to drain or close. The
-//! *permit* and its `share` count the connection against the node's limit and for its client.
+//! There is no protocol for an error message, so a client that cannot be served gets a reset.
 
 use super::copy::Relay;
 use super::{EndReason, Tunnel};

@@ -2,11 +2,7 @@
 //!
 //! A dropped connection leaves the outcome of its sent commands unknown. So the exchange meets
 //! every disturbance in the same way: it stops sending, and still reads the outstanding replies.
-//! That applies to a change of primary, an expired permit, a silent server, and a *refusal*, which
-//! is a temporary error such as `READONLY`.
-//!
-//! A *request* is one client's single command, batch of commands, or transaction. Redis replies in
-//! order, so each reply belongs to the oldest sent request, the *awaited* request.
+//! That applies to a change of primary, an expired permit, a silent server, and a refusal.
 
 use super::{POLL_INTERVAL, ServerConnection, ServerDisconnect};
 use crate::frame::Scanner;

@@ -1,10 +1,7 @@
 //! The queue of unanswered commands, kept so that they can be resent to another server.
 //!
 //! The sent requests are at the front. Redis replies in order, so each reply belongs to the first
-//! of them, the *awaited* request. A client's *outbox* writes the replies to that client.
-//!
-//! The *endpoint* is this proxy between a host's Redis clients and the current server. A *refusal*
-//! is a temporary error from the server, such as `READONLY` or `LOADING`.
+//! of them, the *awaited* request.
 
 use crate::blocking::BlockingCommand;
 use crate::frame::Scanner;

@@ -10,14 +10,9 @@
 //! Between two commands, the thread leaves the refreshes to the group of all addresses
 //! (`refresh_group.rs`).
 //!
-//! A *lease* is the node's time-limited right to answer for the address. The address is *blocked*
-//! while the firewall rules drop its traffic. It is *protected* while those rules are known to be
-//! in place, whether or not they let traffic pass.
-//!
 //! A *window* is the time for which one refresh lets traffic pass; the kernel then blocks the
-//! address by itself. To *announce* the address is to tell the local network that this host has it.
-//! A *token* identifies one ownership of a floating IP, and grows with each change of owner. An
-//! *incarnation* is one run of a node's process.
+//! address by itself. The address is *protected* while its rules are known to be in place, whether
+//! or not they let traffic pass.
 
 use super::firewall::{Firewall, UnblockError};
 use super::layers::Layers;

@@ -4,15 +4,13 @@
 //! A packet with the address passes only while the address is in the set `lit` *and* the wall clock
 //! is before the time in the chain `deadline`. Elements expire on the kernel's monotonic clock. A
 //! missing element, a missing deadline and an expired deadline all drop the packet. The address is
-//! thus blocked if the process fails, or if any rule other than the jumps to these chains is
+//! thus *blocked* if the process fails, or if any rule other than the jumps to these chains is
 //! removed.
 //!
 //! Packets on a relay's device always pass, because that device leads to a process and not to the
 //! network.
 //!
-//! A *gate* is a chain that applies the test of set and deadline to one field of a packet. A *kept*
-//! connection stays with its process after a planned move of the floating IP. The *relay* carries
-//! its packets through the new owner, by way of a TUN device in each process.
+//! A *gate* is a chain that applies the test of set and deadline to one field of a packet.
 
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::NetfilterProtoFamily;

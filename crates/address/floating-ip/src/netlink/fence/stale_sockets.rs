@@ -13,12 +13,6 @@
 //!
 //! Listing the connections takes milliseconds, because the kernel scans its whole table. A blocked
 //! address gains no connections, so the addresses of one takeover share a list.
-//!
-//! An *incarnation* is one run of a node's process. A *token* identifies one ownership of a
-//! floating IP, and grows with each change of owner. A floating IP is *blocked* while this host's
-//! firewall rules drop its traffic. A *kept* connection stays with its process after a planned move
-//! of the floating IP. The *relay* carries its packets through the new owner, by way of a TUN
-//! device in each process.
 
 use super::rules::RELAY_PREFIX;
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno, network_namespace};

@@ -4,11 +4,7 @@
 //! It works on a standby too, which does not have the address. The only packets are the kernel's
 //! ARP requests or neighbour solicitations for the gateway.
 //!
-//! A *standby* is a node that could take the address over. A *link* is a network interface, and its
-//! *carrier* is the signal on its cable.
-//!
-//! The node reports the result to the cluster. A fault can lead to a *move*, which gives the
-//! address to another node.
+//! The node reports the result to the cluster, and a fault can lead to a move.
 
 use super::gateway_check::{GatewayState, check_gateway};
 use super::preflight::{down_message, lookup_failure_message};

@@ -1,10 +1,9 @@
 //! The TCP connections of some local addresses, with the data that their peers have acknowledged.
 //!
 //! The kernel's `sock_diag(7)` lists one address family per request. It calls a socket's local end
-//! the *source*, and the peer the *destination*.
+//! the source, and the peer the destination.
 //!
-//! The lists show whether clients still receive data, and whether their connections have closed. A
-//! *kept* connection stays with its process after a planned move of the floating IP.
+//! The lists show whether clients still receive data, and whether their connections have closed.
 
 use crate::netlink::kernel::socket::{NetlinkSocket, is_errno};
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};

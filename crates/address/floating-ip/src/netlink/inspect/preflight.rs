@@ -1,8 +1,4 @@
 //! Read-only preflight checks of a host before it holds a floating IP.
-//!
-//! A *node* is the twinsite process of a host. The node *holds* an address by assigning the address
-//! to an interface under a *lease*, a time-limited right to answer. Without a lease, the node's
-//! firewall rules *block* the address's traffic.
 
 use crate::netlink::address::AddressHandle;
 use crate::netlink::kernel::socket::is_errno;

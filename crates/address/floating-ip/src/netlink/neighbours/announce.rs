@@ -5,15 +5,6 @@
 //! The frames are built here. The firewall rules drop them like any other traffic while the address
 //! is blocked. For IPv4 that happens at the interface, since Linux 5.16; IPv6 frames pass through
 //! the kernel.
-//!
-//! An address is *blocked* while this host's firewall drops its traffic. It is unblocked only under
-//! a *lease*, the node's time-limited right to answer for the address. A *takeover* is the first
-//! unblocking under a lease.
-//!
-//! *Orphans* are the TCP connections that clients still have to an earlier owner of the address. A
-//! *tickle ACK* provokes such a client into a reply, which this kernel answers with a reset. The
-//! client can then reconnect instead of waiting. A *conflict probe* asks the local network whether
-//! another host also answers for the address.
 
 use super::arp_socket::ArpSubscription;
 use super::conflict::ConflictDetector;

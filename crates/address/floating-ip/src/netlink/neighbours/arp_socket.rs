@@ -3,7 +3,7 @@
 //!
 //! Closing a packet socket waits for a read-copy-update (RCU) grace period in the kernel. With one
 //! socket for each address, a killed process would take seconds to exit. That would delay the
-//! *guardian*, a second process that releases the addresses after the exit.
+//! guardian, which releases the addresses after the exit.
 
 use crate::netlink::kernel::socket::network_namespace;
 use parking_lot::Mutex;

@@ -19,9 +19,8 @@
 //! The segments go through a raw socket with a supplied header. They thus use the kernel's routes
 //! and neighbours, and the rules drop them while the address is blocked.
 //!
-//! The *owner* is the node that answers for a floating IP. The *orphans* are the connections of
-//! earlier owners, which this node learns from other nodes. A *round* tickles the orphans once, in
-//! batches. A floating IP is *blocked* while this host's firewall rules drop its traffic.
+//! The *orphans* are the connections of earlier owners, which this node learns from other nodes. A
+//! *round* tickles the orphans once, in batches.
 
 use crate::connection::{ConnectionTuple, Flow};
 use crate::netlink::connection_tracking::ConnectionTracker;

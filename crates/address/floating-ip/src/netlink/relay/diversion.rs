@@ -1,13 +1,9 @@
 //! The nftables table that diverts the clients' packets of kept connections to a relay's device.
+//! Without the diversion, the new owner's TCP would reset such a connection.
 //!
-//! A *kept* connection stays with its process after a planned move of the floating IP. The *relay*
-//! carries its packets through the new owner, by way of a TUN device in each process. Without the
-//! diversion, the new owner's TCP would reset such a connection. A `Flow` identifies a connection
-//! by the addresses and ports of both ends.
-//!
-//! The *fence* is the firewall that silences a former owner. The fence and this table commit their
-//! nftables transactions under one lock, and count them together. If the kernel's count differs,
-//! the fence assumes a change by another program, and must verify its rules again.
+//! The fence and this table commit their nftables transactions under one lock, and count them
+//! together. If the kernel's count differs, the fence assumes a change by another program, and must
+//! verify its rules again.
 
 use super::routes::{gateway, mark};
 use super::table::{OwnedTable, counter};

@@ -1,12 +1,9 @@
 //! The routes of a relay's device. Rules select them by that device or its mark, so no other
 //! traffic of the host is affected.
 //!
-//! A *kept* connection stays with its process after a planned move of the floating IP. The *relay*
-//! carries its packets through the new owner, by way of a TUN device in each process.
-//!
-//! On the new owner, an nftables rule *diverts* the clients' packets into the device. On the former
+//! On the new owner, an nftables rule diverts the clients' packets into the device. On the former
 //! owner, the connection's socket is bound to the device. The relay there writes the clients'
-//! packets to the device, and reads the socket's *replies* from the device.
+//! packets to the device, and reads the socket's replies from the device.
 
 use crate::netlink::fence::rules::RELAY_PREFIX;
 use crate::netlink::kernel::interface_message::InterfaceMessage;

@@ -7,8 +7,7 @@
 //! and a replica with a different checksum is reset.
 //!
 //! The owner of a floating IP logs its clients' connections, so that the next owner can reset them
-//! after a failover. A *token* numbers one ownership of an address, and grows with each change of
-//! owner.
+//! after a failover.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::Hasher;

@@ -4,9 +4,7 @@
 //! other node waits a little longer than the one before it. So it reads only if all earlier ones
 //! have stopped, and then becomes the reader.
 //!
-//! A *call* asks the provider to move the address. A *view* is the result of one read: `after` is
-//! the last call that had ended before it, and `busy` means that a move was still running. A node's
-//! *rank* is its place in the order of readers.
+//! A node's *rank* is its place in that order.
 
 use std::time::Duration;
 use twinsite_controller::RoutingView;

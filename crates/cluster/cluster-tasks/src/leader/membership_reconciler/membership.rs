@@ -1,13 +1,6 @@
 //! Reconciles the Raft membership with the specification.
 //!
-//! Every node joins as a *learner*, which receives the log and has no vote. An *edge node* stays
-//! one.
-//!
-//! The *specification* is the cluster's agreed configuration. It lists each node with its `peer`
-//! address, at which the other nodes reach it. A removed node's ID is *retired*, and can never join
-//! again.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false.
+//! Every node joins as a learner, which receives the log and has no vote. An edge node stays one.
 
 use super::MembershipReconciler;
 use crate::leader::transfer_leadership::transfer_leadership;

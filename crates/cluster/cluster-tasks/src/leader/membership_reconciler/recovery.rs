@@ -1,8 +1,7 @@
 //! Completes a forced recovery or a restore.
 //!
-//! Both restart a cluster that has lost its quorum, in a new *generation*. The generation is the
-//! first part of each fencing token, so new tokens outrank all earlier ones. The recovery's *note*
-//! names the lost nodes. To *retire* a node is to exclude its id for good.
+//! Both restart a cluster that has lost its quorum, in a new generation. The generation is the
+//! first part of each fencing token, so new tokens outrank all earlier ones.
 
 use super::{MembershipReconciler, ReconcileError};
 use crate::leader::recovery::pending_recovery;

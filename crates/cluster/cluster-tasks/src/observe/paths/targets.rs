@@ -1,12 +1,7 @@
 //! Chooses the paths that a node probes for one floating IP.
 //!
-//! A *candidate* is a node that may own the address. A *routed* address is one whose packets the
-//! network brings to one of the candidates.
-//!
-//! A *voter* takes part in the cluster's elections. An *observer* is a voter that probes the
-//! address from another host. Its probes of the candidates' own addresses show the leader whether
-//! another candidate is easier to reach than the owner. A *large* probe exchanges several full
-//! packets. The *token* is a number that grows with each change of owner.
+//! An observer's probes of the candidates' own addresses show the leader whether another candidate
+//! is easier to reach than the owner.
 
 use crate::observe::sender::ProbeTarget;
 use std::collections::BTreeMap;

@@ -1,12 +1,4 @@
 //! Watches a keeper's links and clients, and gives up the connections whose packets do not arrive.
-//!
-//! A *keeper* is a process that still has the sockets of connections after their address has moved.
-//! The *forwarder* at the address's owner exchanges their packets with the keeper over a *link*. A
-//! `Bound` connection is open and uses that way.
-//!
-//! The keeper has its connections in `flows`, and the way of each address's replies in `paths`.
-//! Each entry's `delivery` collects the evidence that packets arrive. A *probe* is a TCP segment
-//! that the client's kernel answers. A `RelayEnd` names one of the two hosts on the way.
 
 use super::{FlowState, Keeper};
 use crate::relay::delivery::{RelayEnd, SAMPLE, Verdict};

@@ -1,12 +1,6 @@
 //! The results of one node that probes an address from outside, in one form for all versions.
 //!
-//! That node is an *observer*, and a *far* one if its probes pass the router. A *candidate* is a
-//! node that may own the address. A *routed* address is one whose packets the hosting provider
-//! brings to one host. A *token* identifies one assignment of the address to an owner. The
-//! *carrier* is the signal on a network cable.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
+//! That node is an *observer*, and a *far* one if its probes pass the router, as clients do.
 
 use crate::evidence::view::View;
 use crate::report::{NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView};

@@ -1,22 +1,12 @@
 //! Whether clients reach a candidate. Delivered traffic outweighs probes, and a far observer
 //! outweighs a near one.
 //!
-//! An *observer* is a node other than the owner that probes the floating IP (`at_address`) and the
-//! candidates' own public addresses (`at_host`). A *far* observer probes through the router, as
-//! clients do. A response from the floating IP names the *token*, which identifies one assignment
-//! of the address. A *routed* address is one whose packets the provider brings to one host.
+//! Observers probe the floating IP (`at_address`) and the candidates' own public addresses
+//! (`at_host`).
 //!
 //! A small probe tests one port, and a large probe reveals packet loss or a wrong MTU. A path is
 //! `Silent` if it has worked before, and `Unreached` if it never has. A *bad* path has worked
 //! before, and is now silent or loses large probes.
-//!
-//! A *finding* is one reason why a candidate is not good. Its *grade* is `Dead`, `Impaired` or
-//! `Unknown`, and sorts the worst first. The first two make an owner yield to a better candidate.
-//! Its *evidence* is the kind of observation, which sets the delay of that move. Its *impact* is
-//! the effect on clients, which alarms and the status headline report.
-//!
-//! `DisabledRule` marks bugs that only tests switch on. Otherwise `is_seeded` is false, and `hook`
-//! returns its first argument.
 
 use super::finding::{Evidence, Finding, Grade, Impact};
 use super::observer::{Distance, Observer, Probe};

@@ -1,11 +1,6 @@
 //! Finds the problems that the newest change of the specification can have caused.
 //!
-//! A *symptom* is one fact that is wrong now, and a *cause* explains a group of symptoms. An
-//! *upstream* is a server behind the proxy. A change on *trial* is undone automatically if a
-//! critical problem is blamed on it. A trial's `until` is its planned end.
-//!
-//! `earlier_specs` holds the replaced specifications, the oldest first. The `until` of each is the
-//! time of the change that replaced it, and `replaced_by` is the author of that change.
+//! A change on trial is undone automatically if a critical problem is blamed on it.
 
 use super::Cause;
 use super::symptoms::Symptom;

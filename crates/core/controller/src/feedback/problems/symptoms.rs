@@ -1,9 +1,4 @@
 //! Everything that is wrong now, in the order in which one fact can explain another.
-//!
-//! The `View` is the leader's knowledge: the replicated state and the nodes' reports. A *condition*
-//! is an `Alarm` that holds now. The leader *raises* the alarm if the condition persists. An
-//! *upstream* is a server behind the proxy, and its *verdict* is the health that the nodes agree
-//! on.
 
 use crate::evidence::grade::{self, Evidence};
 use crate::evidence::service::{self, Failure, Service};

@@ -1,5 +1,4 @@
-//! Relates unhealthy upstreams to the routes that they take down. An upstream's *verdict* is the
-//! health that the nodes agree on.
+//! Relates unhealthy upstreams to the routes that they take down.
 
 use super::symptoms::Symptom;
 use crate::evidence::grade::Evidence;

@@ -1,15 +1,4 @@
 //! The wording of alarms, for notifications and the API.
-//!
-//! The *owner* is the node to which a floating IP is assigned. A *candidate* may own the address,
-//! and a *standby* is any candidate but the owner. A *provider* is a hosting company whose API
-//! routes an address to a host. The *breaker* is the limit on automatic failovers, and is open once
-//! the limit is reached. A *drift* is a difference between the replicated state and an observation,
-//! such as another node's probe from *outside*.
-//!
-//! An *upstream* is a server behind the proxy, such as a meeting server (an *instance*). The
-//! instances keep their sessions in Redis. An *entrance* is one of two addresses of the same
-//! service. A *closed* second entrance refuses its clients. A node's *program* is the local service
-//! that the node controls through the commands in `[program]`.
 
 use crate::{Alarm, Drift, FaultKind, Obstacle};
 use twinsite_model::{FloatingIpName, NodeId};

@@ -1,9 +1,7 @@
 //! What follows from a lost quorum for each address, as far as one node can tell.
 //!
-//! A *quorum* is a majority of the voting nodes that reach each other. The *owner* is the node to
-//! which an address is assigned. Its *lease* is its time-limited right to serve, which only a
-//! quorum renews. The network brings the packets of a *routed* address to one host only. Such an
-//! address therefore needs no lease, and by default is served without a quorum.
+//! Only a quorum renews a lease. A routed address needs no lease, and by default is served without
+//! a quorum.
 
 use super::{ProblemText, address, list, runbooks};
 use crate::report::OutsideView;

@@ -2,9 +2,6 @@
 //!
 //! An older node stops at an entry with an unknown name. So a new key, value, command or field
 //! needs a new format.
-//!
-//! A *format* is a numbered version of the replicated log and state. The *specification* is the
-//! agreed configuration, which the log stores as JSON.
 
 use crate::format::Format;
 use crate::{ClusterSpec, Command, samples};

@@ -1,7 +1,4 @@
 //! Routes: request matching, upstream selection, and changes to requests and responses.
-//!
-//! An *upstream* is a server behind the proxy. To *eject* an upstream is to suspend it for a time
-//! after consecutive failures. A *room* is a meeting, whose participants must share one upstream.
 
 use super::basic_auth::BasicAuthSpec;
 use super::conditions::MatchSpec;

@@ -1,11 +1,7 @@
 //! The `[acme]` section.
 //!
-//! ACME is the protocol by which the cluster orders certificates from an *authority*. A *challenge*
-//! is the authority's test that the cluster controls a host name. Each check adds *findings*: the
-//! path of a key in `cluster.toml`, its problem, and the remedy.
-//!
-//! A *route* tells the proxy how to serve certain host names. A host is *public* if a public
-//! authority can certify it, unlike an IP address or a name in a private domain.
+//! A host is *public* if a public authority can certify it, unlike an IP address or a name in a
+//! private domain.
 
 mod lets_encrypt;
 

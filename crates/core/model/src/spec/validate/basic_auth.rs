@@ -1,4 +1,4 @@
-//! Passwords of a *route*, a rule that tells the proxy how to serve certain requests.
+//! Passwords of a route.
 
 use super::findings::Findings;
 use crate::spec::BasicAuthSpec;

@@ -1,8 +1,4 @@
 //! Certificates, and their presence if TLS is used.
-//!
-//! A `[[certificate]]` names two PEM files: `chain` has the certificate and its intermediates, and
-//! `key` has the private key. The function `key` is unrelated, and formats a place in
-//! `cluster.toml`, such as `certificate[1] (main).chain`.
 
 use super::findings::{Findings, key, unique};
 use crate::spec::ClusterSpec;

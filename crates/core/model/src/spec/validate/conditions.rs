@@ -1,8 +1,7 @@
 //! The match conditions of a route, which select the requests that the route serves.
 //!
-//! A *table* is one set of conditions in `cluster.toml`, which must all hold. A table may nest
-//! others: each table under `all` must hold too, and no table under `not` may hold. Each check adds
-//! *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
+//! All conditions of one table must hold. A table may nest others: each table under `all` must hold
+//! too, and no table under `not` may hold.
 
 use super::findings::Findings;
 use super::rewrites::{check_rewrites, check_root, check_try_files};

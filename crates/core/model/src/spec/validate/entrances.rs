@@ -2,10 +2,6 @@
 //!
 //! *Entrances* are addresses that lead to the same service. A *second* entrance names the *first*
 //! in its key `joins`. A client that cannot reach one entrance tries the other.
-//!
-//! A *fixed* address is one host's own, and never moves. An address is *routed* if the network
-//! brings its packets to one host only. That holds for `fixed`, and for addresses that a provider's
-//! API moves. The key `provider` names an address's mechanism. A *site* is a datacentre.
 
 use super::findings::{Findings, key};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec};

@@ -1,8 +1,4 @@
 //! Error pages of a route.
-//!
-//! A page replaces an error response of the proxy itself. `on` selects the statuses that it
-//! replaces; an empty list selects all errors. `status` overrides the one that the client gets. The
-//! content is either the text in `body`, or a `file` on each serving node.
 
 use super::findings::Findings;
 use super::rewrites;

@@ -1,21 +1,4 @@
-//! Validates each `[[floating_ip]]`: an address for clients, which one of its *candidate* nodes
-//! owns at a time.
-//!
-//! The *provider* is the way in which the address moves. With `loopback` and `netlink`, the owner
-//! takes the address itself, under a time-limited *lease*. Any other address is *routed*: every
-//! candidate has it, and the network brings its packets to one of them. Moving it *needs calls* to
-//! the hosting provider's API, except for a *fixed* address, which is one host's own and never
-//! moves.
-//!
-//! `loopback` is for nodes on one machine, where a lock in the kernel prevents a second owner.
-//! `netlink` assigns the address to the owner's interface, in a network that all hosts share.
-//!
-//! A *site* is a datacentre. A *witness* site only votes, and serves no traffic. The candidates are
-//! the nodes of kind `proxy` at the address's `sites`, of which the first is *preferred*. A
-//! *quorum* is a majority of the voting nodes.
-//!
-//! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
-//! The function `key` formats such a path, and a parameter `key` is one.
+//! Validates each `[[floating_ip]]`.
 
 use super::findings::{DAY, FLOATING_IPS_MAX, Findings, SECOND, key, unique, unusable};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec, NodeSpec, OnQuorumUnknown, ProviderKind};

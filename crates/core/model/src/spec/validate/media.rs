@@ -1,16 +1,8 @@
 //! Ports for media.
 //!
-//! An *instance* is an HTTP upstream that hosts meetings. It *announces* to its clients the address
-//! for their *media*, that is, audio and video. That is its site's own address, or the floating IP.
-//! Behind a floating IP, only the port tells the instances apart. With `media.forward`, the owner
-//! of the address forwards each port to its instance.
+//! Behind a floating IP, only the port tells the instances apart.
 //!
-//! An *upstream* is a server behind the proxy. A *site* is a datacentre, and a *witness* site
-//! serves no traffic. The *plan* gives each instance a range: its own `media_ports`, or
-//! `media.ports_each` ports out of `media.ports`. An instance needs at least `MEDIA_PORTS_MIN`
-//! ports, because each participant takes two.
-//!
-//! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
+//! An instance needs at least `MEDIA_PORTS_MIN` ports, because each participant takes two.
 
 use super::findings::{Findings, key};
 use crate::spec::media::{MEDIA_PORTS_MIN, MediaPlan};

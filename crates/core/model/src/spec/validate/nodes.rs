@@ -1,14 +1,4 @@
 //! Nodes and votes.
-//!
-//! A node of kind `proxy` votes, serves traffic and may own a floating IP. A `witness` only votes,
-//! and an `edge` node only serves at its own addresses. Each check adds *findings*: the path of a
-//! key in `cluster.toml`, its problem, and the remedy.
-//!
-//! The voters form the Raft quorum, which decides who owns each floating IP. A *site* is a
-//! datacentre. A floating IP's *candidates* are the nodes that may own that address.
-//!
-//! A node's `peer` address is for the other nodes, `api` is for the public API, and `http` and
-//! `https` are for clients. `provider_server` is the hosting provider's name for its machine.
 
 use super::findings::{Findings, NODES, key, unique, unusable};
 use crate::spec::{ClusterSpec, NodeKind, NodeSpec};

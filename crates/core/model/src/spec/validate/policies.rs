@@ -1,9 +1,4 @@
 //! Health checks, sessions, policy and proxy limits.
-//!
-//! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
-//! The *breaker* limits automatic failovers: it *opens* after `failovers_max` of them within
-//! `failover_window`. A floating IP then no longer leaves a live owner automatically. A *site* is a
-//! datacentre.
 
 use super::findings::{DAY, Findings, HOUR, MINUTE, MS, SECOND};
 use super::syntax::host_and_port;

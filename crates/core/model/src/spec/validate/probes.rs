@@ -1,8 +1,4 @@
 //! Probe settings, in `[health]` and at an upstream.
-//!
-//! A *probe* is a periodic health check of an upstream. One of the kind `tcp` only connects, and
-//! the others send a request. Each check adds *findings*: the path of a key in `cluster.toml`, its
-//! problem, and the remedy.
 
 use super::findings::{Findings, HOUR, MINUTE, MS};
 use super::syntax::{host_and_port, path_pattern};

@@ -1,9 +1,4 @@
 //! Validates `[redis]`: the Redis in which the meeting servers behind the proxy keep their logins.
-//!
-//! Among *managed* servers, the cluster selects the primary. The node on each server's host then
-//! makes that server primary or replica.
-//!
-//! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
 
 use super::findings::{Findings, MINUTE, SECOND, unique};
 use super::policies;

@@ -1,10 +1,4 @@
 //! Rewrites and static files.
-//!
-//! A *rewrite* changes a request's path or query before the route serves it. Each check adds
-//! *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
-//!
-//! A `Template` is text with variables, such as `/v2{path}`. Its *parts* are the literal pieces and
-//! the variables.
 
 use super::findings::Findings;
 use crate::spec::{FilesSpec, RewriteAction, RewriteSpec, Template};

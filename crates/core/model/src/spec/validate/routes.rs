@@ -1,14 +1,4 @@
-//! Validates each `[[route]]`. The first route that matches an HTTP request forwards it to an
-//! upstream, or answers it directly.
-//!
-//! A *room* is a meeting, whose participants must all reach one upstream. A *sticky* route keeps a
-//! client on its upstream. *Ejection* takes an upstream out of use for a while after repeated
-//! failures. Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the
-//! remedy.
-//!
-//! A *template* is text with *variables*, which get their values for each request. Its *parts* are
-//! the literal pieces and the variables. `{upstream}` is the chosen upstream's address, and
-//! `{re.N}` is group N of the route's `path_regex`.
+//! Validates each `[[route]]`.
 
 use super::findings::{DAY, Findings, HOUR, MINUTE, MS, ROUTES_MAX, SECOND, key, unique};
 use super::syntax::{EDITS_MAX, check_hosts, is_token, path_pattern};

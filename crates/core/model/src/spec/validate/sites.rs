@@ -1,11 +1,4 @@
-//! Validates each `[[site]]`. A *site* is a datacentre. A *witness* site only votes, and serves no
-//! traffic.
-//!
-//! An *instance* is an HTTP upstream that hosts meetings. It *announces* to its clients the address
-//! for their *media*, that is, audio and video. That is the site's `announced_ip`. With
-//! `announce = "floating"`, it is the floating IP while the site holds that.
-//!
-//! Each check adds *findings*: the path of a key in `cluster.toml`, its problem, and the remedy.
+//! Validates each `[[site]]`.
 
 use super::findings::{Finding, Findings, SITES, key, unique, unusable};
 use super::is_host_name;

@@ -3,12 +3,6 @@
 //! A TCP route forwards whole connections, and is tried before the HTTP routes. At a TLS port it
 //! can select them by server name and ALPN protocol; an empty list matches all. A route with
 //! `primary_only` leads to a database, and relies on a probe that fails at the replicas.
-//!
-//! The first matching route gets the connection. An *upstream* is a server behind the proxy, and
-//! its *probe* is its health check.
-//!
-//! `Findings` collects each problem with its remedy and its place. `key` formats that place, as in
-//! `tcp_route[1] (db).port`.
 
 use super::findings::{DAY, Findings, MINUTE, MS, SECOND, key, unique};
 use super::syntax::check_hosts;

@@ -1,12 +1,4 @@
 //! The timings of the lease and of elections.
-//!
-//! A *profile* is a named set of timings, and `[timing]` overrides single values of it. A *lease*
-//! is a node's time-limited right to answer for a floating IP.
-//!
-//! `heartbeat` and the election timeouts belong to Raft. `renew` is the interval between renewals
-//! of a lease. `slack` is the allowance for detecting and killing a hung node. `provider_call` is
-//! the timeout of a request to reroute an address. `drift_ppm` bounds the rate error of any clock,
-//! in parts per million.
 
 use super::findings::{Findings, MINUTE, MS};
 use crate::spec::{ClusterSpec, HumanDuration};

@@ -1,13 +1,8 @@
-//! Validates each `[[upstream]]`: a server behind the proxy. A *dynamic* one stands for every
-//! address of its host name. A *site* is a datacentre. The nodes of a *witness* site only vote.
+//! Validates each `[[upstream]]`.
 //!
 //! One `h2c` upstream may share the address of an `http` upstream, because some servers take gRPC
-//! and REST at one port. A TCP upstream may share any address, so that two routes can *probe*
-//! (check the health of) a server differently. `address_holders` omits those, and yields the
-//! upstreams whose addresses must be unique.
-//!
-//! `Findings` collects each problem with its remedy and its place. `key` formats that place, as in
-//! `upstream[1] (web).site`.
+//! and REST at one port. A TCP upstream may share any address, so that two routes can probe a
+//! server differently.
 
 use super::findings::{Findings, HOUR, MS, UPSTREAMS_MAX, key, unique};
 use super::syntax::host_and_port;

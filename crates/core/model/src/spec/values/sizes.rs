@@ -1,5 +1,5 @@
-//! Size limits that hold for every key of a *specification*, the cluster's configuration. They
-//! apply to a user's input, never to a specification that is already in the replicated log.
+//! Size limits that hold for every key of a specification. They apply to a user's input, never to a
+//! specification that is already in the replicated log.
 
 use crate::spec::validate::Finding;
 use serde_json::Value;

@@ -1,14 +1,5 @@
 //! Dependencies for holding a floating IP: the provider that listens, the proxy that serves, and
 //! the guardian that watches.
-//!
-//! A *leased* address is on its owner's host only while the lease, a time-limited right, holds. A
-//! *routed* address stays bound at all its possible owners, and the network brings its packets to
-//! one of them. The *guardian* is a second process on the host, which kills a hung node and reports
-//! a crashed one.
-//!
-//! The *driver* of an address starts and stops serving that address on this node. `HostRelay` has
-//! this host's proxy, and the relay that keeps connections open after a move. A *quorum* is a
-//! majority of the voting nodes that reach each other.
 
 use super::connections;
 use super::guardian_handle::GuardianHandle;

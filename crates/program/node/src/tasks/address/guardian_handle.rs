@@ -1,9 +1,5 @@
 //! This node's connection to its guardian. The node holds no address without it. After a guardian
 //! restart, the node reconnects and resends its held addresses.
-//!
-//! The *guardian* is a second process on the host, which kills a hung node and reports a crashed
-//! one. An *incarnation* is one run of a node's process. The leader gives an *unfit* node no
-//! address.
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};

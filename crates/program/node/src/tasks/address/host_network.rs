@@ -3,9 +3,6 @@
 //!
 //! The kernel does not show which node has created a rule, and several clusters may share a host.
 //! So the node records its addresses in its data directory, and removes only their rules.
-//!
-//! The owner of a `netlink` address adds that address to an interface itself. A *routed* address
-//! stays on all its possible owners, and the network brings its packets to one of them.
 
 use super::preflight::eligible_ips;
 use crate::tasks::exclusions::is_removed;

@@ -1,9 +1,5 @@
 //! Runs the commands of `[program]`, for another program that uses the floating IPs. See
 //! `docs/guides/tcp.md`.
-//!
-//! `check` tests the program's health. `on_change` tells it whether this node is the owner of an
-//! address, or stands by. In a *reload*, a new process (the *successor*) replaces the node, while
-//! the former one keeps serving its open connections.
 
 use crate::tasks::command::{self, CommandError};
 use crate::tasks::shared::NodeShared;

@@ -1,8 +1,5 @@
 //! Reads this host's network from the kernel. `twinsite-cluster-tasks` chooses the probes, and
 //! judges the paths.
-//!
-//! A *path* is the way between a host and the clients of a floating IP. The nodes send *probes* to
-//! test whether an address is reachable.
 
 mod host_load;
 mod sender;

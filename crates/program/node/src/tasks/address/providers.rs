@@ -1,10 +1,6 @@
 //! This host's access to the providers of routed addresses. The specification supplies the
 //! addresses and servers, and `node.toml` the credentials. The tasks run for the node's whole
 //! lifetime.
-//!
-//! A *provider* is the hosting company whose API routes an address to one server. A *runner* reads
-//! that route, and makes the calls that move it. The *request budget* keeps the cluster within the
-//! API's rate limit. The *specification* is the cluster's agreed configuration.
 
 use super::provider_clients::ProviderClients;
 use crate::tasks::shared::Context;

@@ -1,9 +1,7 @@
 //! This process's relay of kept connections. It has its own thread, which outlives the node after a
-//! reload. A *reload* starts a successor process, while this one keeps its open connections.
+//! reload.
 //!
-//! A *kept* connection stays in this process, its *keeper*, after its floating IP has moved. The
-//! address's new owner passes the packets to and from the keeper over a *link*, a TLS connection
-//! between the two. Each relay plays both roles.
+//! Each relay is both a keeper and a forwarder.
 
 mod calls;
 mod clients;

@@ -1,8 +1,5 @@
 //! Certificate calls of the public API: lists those in use or withdrawn, and installs a new one on
 //! this node.
-//!
-//! The cluster refuses a *withdrawn* certificate. The *authority* is the CA that signs the nodes'
-//! certificates. The *relay* keeps clients' connections open through a planned move of an address.
 
 use super::NodeBackend;
 use twinsite_api::{ApiError, ErrorReason, v1};

@@ -1,13 +1,4 @@
 //! Converts the controller's explanations and plans to public API types.
-//!
-//! A *token* numbers one ownership of an address, and grows with each change of owner. A
-//! *candidate* is a node that may own the address. Its *grade* says how well it serves the address,
-//! or would. A *keeper* still carries connections from before a move. A *stranded* tunnel is a
-//! WebSocket whose participant's media would not follow a move.
-//!
-//! The *controller* makes the cluster's decisions on the leader. An *operation* is one move of an
-//! address, and the *safety rules* are the conditions for beginning it. An *upstream*, or
-//! *instance*, is a server behind the proxy. A *drill* is a rehearsed failure.
 
 use std::time::Duration;
 use twinsite_api::convert::{kind_to_pb, owner_to_pb, reason_to_pb, step_to_pb};

@@ -1,12 +1,4 @@
 //! Health in the public API: this node's view of the cluster, and the standard gRPC health service.
-//!
-//! The leader's *contact* with a node is `Heard` with a fresh report, `Awaited` just after an
-//! election, and otherwise `Silent`. The *headline* is the leader's one-line verdict on whether
-//! clients are served.
-//!
-//! The *controller* makes the leader's decisions. An *alarm* is one lasting bad condition. A
-//! *problem* is a cause, with the alarms that it explains. The *summary* has the headline and the
-//! problems.
 
 use super::NodeBackend;
 use super::{headline, reported};

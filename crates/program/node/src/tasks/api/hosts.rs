@@ -1,8 +1,4 @@
 //! Checks this host, and asks the other nodes about theirs.
-//!
-//! An *obstacle* is a reason why a host could not serve a floating IP. A *witness* is a node that
-//! votes, and has no proxy. The *specification* is the cluster's agreed configuration. The *relay*
-//! keeps clients' connections open through a planned move of an address.
 
 use super::NodeBackend;
 use crate::tasks::address::preflight::{eligible_ips, taken_ports};

@@ -1,8 +1,5 @@
 //! Probes the upstreams and the peer addresses that a specification would bring, before it is
 //! applied. A wrong address thus shows before it can do harm.
-//!
-//! The *specification* is the cluster's configuration. An *upstream* is a server behind the proxy.
-//! A *peer address* is where a node listens for the other nodes.
 
 use crate::tasks::shared::NodeShared;
 use futures_util::future::{join, join_all};

@@ -1,13 +1,4 @@
 //! Converts the nodes' reports to public API types.
-//!
-//! A meeting instance *announces* the address to which its participants must send their media. A
-//! *token* numbers one ownership of an address, and grows with each change of owner. A *stranger*
-//! is a host outside the cluster that answers at a floating IP, and is named by its hardware
-//! address.
-//!
-//! Each node sends the leader a *report* of its own observations. The *summary* has the leader's
-//! conclusions from these reports. An *upstream* is a server behind the proxy, such as a meeting
-//! instance. A *provider* is a hosting company whose API routes an address to one host.
 
 use super::convert;
 use std::collections::{BTreeMap, BTreeSet};

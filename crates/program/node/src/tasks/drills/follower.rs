@@ -1,9 +1,5 @@
 //! Streams a drill to a caller that did not start it. The progress comes from the drill's runner,
 //! and the end from the state.
-//!
-//! A *drill* rehearses a scenario, such as a switchover, on the live cluster. Its *runner* is the
-//! node that executes it. The state has the running drill in `drill`, and the recently ended ones
-//! in `drills`.
 
 use super::runner::DrillRunner;
 use futures_util::FutureExt;

@@ -2,10 +2,7 @@
 //! the leader. The drill then continues even if the caller disconnects, but not if the caller loses
 //! its access.
 //!
-//! A *drill* rehearses a scenario, such as a switchover, on the live cluster. A *guard* is one of
-//! its preconditions. The *preview* lists its steps, its guards and the expected outage. A drill
-//! acts through the cluster's public API, as a client with this node's certificate. `pb` stands for
-//! that API's Protocol Buffers types.
+//! A drill acts through the cluster's public API, as a client with this node's certificate.
 
 use super::coordinator::{DrillCoordinator, DrillLeaderClient};
 use crate::peer::{DrillStartRequest, EndedDrill};

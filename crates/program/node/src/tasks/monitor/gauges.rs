@@ -1,13 +1,5 @@
 //! Metrics of this node's view of the cluster. They are read at scrape time, so that they are never
 //! stale.
-//!
-//! The *headline* is the leader's one-line verdict on whether clients are served. A *verdict* on an
-//! upstream is the health that the nodes agree on. *Carried* connections are those that this host
-//! still serves from before a move or a reload. The *endpoint* is the proxy through which a host's
-//! applications reach the primary Redis.
-//!
-//! An *upstream* is a server behind the proxy. A *proxy* node votes and serves clients, a *witness*
-//! only votes, and an *edge* node only serves at its own addresses.
 
 use crate::tasks::address::relay::HostRelay;
 use crate::tasks::shared::NodeShared;

@@ -1,15 +1,5 @@
 //! The leader sends notifications to the targets of all voters (`[notify]` in `node.toml`), and
 //! heartbeats to an external monitor.
-//!
-//! A *notice* comes from the leader's controller, and an *event* from a committed change. An alarm
-//! is *open* until its end has been reported. The *headline* is the leader's one-line verdict on
-//! whether clients are served. A *trial* watches a new specification, and undoes it if the service
-//! fails.
-//!
-//! A *target* is a recipient of messages, such as a webhook. The *controller* raises the alarms,
-//! and decides on each *move*, or *operation*, which gives a floating IP a new owner. A *lease* is
-//! the time for which an owner may serve without a renewal. An alarm's *subject* is a key that
-//! stays the same when its details change.
 
 mod alarm_tracker;
 mod begun_moves;

@@ -4,10 +4,6 @@
 //! * a TLS handshake checks clocks and certificates;
 //! * a ping checks that the cluster knows this node;
 //! * the consensus handshake checks that its disk is the one that the peers know.
-//!
-//! A *history* is the log that began with one founding of the cluster. A forced recovery starts a
-//! new *generation*. Each data directory has a random *disk* ID, which the peers remember. Another
-//! ID shows that a node has lost its Raft state.
 
 use super::tls_probe::{TlsProbe, TlsProbeError};
 use crate::peer::PeerError;

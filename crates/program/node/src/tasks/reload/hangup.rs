@@ -3,10 +3,6 @@
 //! Its sender knows a PID, and so may a supervisor. Only a service manager can be told of the
 //! successor's. Without one, the first process therefore stays as a stand-in, which passes signals
 //! on and ends with the node.
-//!
-//! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
-//! serving its open connections. The *control socket* is the Unix socket on which the running node
-//! takes requests, such as that for a reload.
 
 use super::protocol::{ControlStream, Response};
 use crate::error::NodeError;

@@ -1,13 +1,5 @@
 //! The remainder of a node after a reload: the proxy and the relay, until their last connection has
 //! ended.
-//!
-//! In a *reload*, a new process (the *successor*) replaces the node, while the former one *keeps*
-//! serving its open connections. A *tunnel* is a client's long-lived connection through the proxy,
-//! such as a WebSocket. Its *place* is its *upstream*, the server behind the proxy, and its *room*,
-//! a meeting there. An unhealthy upstream is *lost* once the node gives up its connections.
-//!
-//! The *relay* passes the packets of kept connections between hosts after a floating IP has moved.
-//! The *guardian* is a second process on the host, which watches the node.
 
 use super::protocol::{ControlStream, Request, Response};
 use super::server::ReloadOrder;

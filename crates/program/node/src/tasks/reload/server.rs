@@ -1,16 +1,8 @@
 //! The running node's side of the control socket: admits a reload, lists the tasks, and adopts the
 //! tunnels of earlier processes.
 //!
-//! In a *reload*, a new process (the *successor*) replaces the node, while the former one keeps
-//! serving its open connections. A *tunnel* is a client's long-lived connection through the proxy,
-//! such as a WebSocket. The successor *adopts* it by counting it as its own, and tells the former
-//! process when to close it.
-//!
-//! The *control socket* is a Unix socket in the data directory, for local commands and earlier
-//! processes. The *relay* carries the packets of the connections that a former process keeps. An
-//! *upstream* is a server behind the proxy. A tunnel's *place* is its upstream and its meeting
-//! room, if any. An upstream's *silence* is the time since a tunnel last got data from that
-//! upstream.
+//! The successor *adopts* a tunnel by counting it as its own, and tells the former process when to
+//! close it.
 
 use super::container;
 use super::protocol::{ControlStream, Place, Request, Response, socket_path};

@@ -1,6 +1,5 @@
 //! Starts the *successor*: the process that replaces this node in a reload, while this process
-//! keeps serving its open connections. The *control socket* is the Unix socket on which a running
-//! node accepts local requests.
+//! keeps serving its open connections.
 
 use super::hangup::STAND_IN_VARIABLE;
 use super::protocol::ControlStream;

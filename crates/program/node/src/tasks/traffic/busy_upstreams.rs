@@ -1,9 +1,7 @@
 //! Tells a busy upstream from a dead one. Neither accepts a probe, but the open connections of a
 //! busy one still acknowledge packets.
 //!
-//! An *upstream* is a server behind the proxy, and a *probe* is this node's health check of it. A
-//! failed probe may find the upstream *late* (alive, but slow) or *gone* (unreachable). The proxy
-//! closes the clients' long-lived connections to an unhealthy upstream that is gone.
+//! The proxy closes the tunnels to an unhealthy upstream that is gone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,10 +1,6 @@
 //! Resolves the host names of dynamic upstreams, and commits their addresses. One node at the
 //! upstream's site does that, because a name may exist only there, or have other addresses
 //! elsewhere.
-//!
-//! An *upstream* is a server behind the proxy. A *dynamic* upstream is one host name that stands
-//! for a server at each of its addresses. To *commit* the addresses is to write them to `resolved`
-//! in the replicated state. All nodes then probe and use these *agreed* addresses.
 
 use crate::tasks::proposer;
 use crate::tasks::shared::NodeShared;

@@ -1,15 +1,7 @@
 //! Media sent to a floating IP. Forwards it to the instance that owns the port, probes it from
 //! outside, and reconnects rooms whose instance announces a new address.
 //!
-//! A meeting instance *announces* the address to which its participants must send their media. A
-//! site *floats* if its instances announce a floating IP. A *room* is a meeting. A *tunnel* is a
-//! client's long-lived connection through the proxy, such as a WebSocket.
-//!
-//! The specification lists the instances as *upstreams*. The *owner* is the node to which a
-//! floating IP is assigned. With `media.forward`, each possible owner has packet filter *rules*
-//! that forward an instance's ports to that instance, on any host. A *provider* moves a *routed*
-//! address by changing its route. The address's *arrival* is pending while packets may still go to
-//! an earlier owner.
+//! A site *floats* if its instances announce a floating IP.
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;

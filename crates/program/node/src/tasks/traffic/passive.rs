@@ -1,14 +1,6 @@
 //! Uses real traffic as evidence. An upstream that fails a request is probed immediately, and live
 //! tunnels show where rooms are. In return, the proxy learns from the probes which unhealthy
 //! upstreams are gone or hung.
-//!
-//! A *tunnel* is a client's long-lived connection through the proxy, such as a WebSocket. A *room*
-//! is a meeting, and its *pin* records the upstream that hosts it. An upstream is *gone* if probes
-//! cannot reach it, and *hung* if it is reachable and does not respond.
-//!
-//! An *upstream* is a server behind the proxy, and a *probe* is this node's health check of it. To
-//! *suspect* an upstream is to bring its next probe forward. The *session service* (`Sessions`)
-//! keeps the pins, and shares them with the other nodes.
 
 use super::busy_upstreams::Doubts;
 use super::silent_sites::SilentSites;

@@ -1,11 +1,4 @@
 //! This host's part of the managed Redis: the local server, and the connection to the endpoint.
-//!
-//! The *endpoint* is the proxy through which a host's applications reach the primary Redis. It is a
-//! separate process. A *route update* gives it a time-limited *permit* to use a primary, or tells
-//! it to stop. A *token* numbers one appointment of a primary.
-//!
-//! The *managed Redis* is a primary and its replicas on the hosts of some nodes. The leader
-//! appoints the primary. An *incarnation* is one run of a node or of a Redis server.
 
 use crate::redis_protocol::{
     LINE_BYTES_MAX, REPORT_INTERVAL, RedisEndpointMessage, RedisRouteMessage, socket,

@@ -1,11 +1,5 @@
 //! Restarts instances that read their announced address only at start-up: one per site at a time,
 //! empty ones first.
-//!
-//! A meeting instance *announces* the address to which its participants must send their media.
-//!
-//! The specification lists the instances as HTTP *upstreams*. An instance's *verdict* is the health
-//! that the nodes agree on. The node's announce *endpoint* holds the wanted and the reported
-//! address of each local instance. The policy `observe_only` forbids automatic actions.
 
 use crate::tasks::Raft;
 use crate::tasks::command::{self, CommandError};

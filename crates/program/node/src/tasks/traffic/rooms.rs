@@ -1,8 +1,4 @@
 //! Connects session placement to this node's store, peers and proxy.
-//!
-//! A *room* is a meeting, and its *pin* records the *upstream*, the server that hosts it. The
-//! *embedded* session store keeps the pins in the cluster's replicated state. A *proposal* is an
-//! entry for the Raft log: a command that changes this state, with its time and its author.
 
 use crate::error::NodeError;
 use crate::peer::PeerClient;

@@ -1,7 +1,4 @@
 //! One HTTP/2 stream: handles its request, and sends interim responses, head and body.
-//!
-//! The *stall timeout* ends a stream whose client stops reading. A *charge* counts a buffer towards
-//! its client's memory limit until it is dropped.
 
 use super::StreamBuffers;
 use super::stall_timeout::current_stream;

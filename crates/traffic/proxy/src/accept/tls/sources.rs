@@ -1,11 +1,11 @@
 //! The certificates that a node must present, according to the replicated state.
 //!
 //! A certificate is either a file that the specification names, or *automatic*: the cluster orders
-//! it through ACME, and records its chain in the state. Its key is *lost* if no reachable node has
+//! it through ACME, and records its chain in the state. Its key is lost if no reachable node has
 //! it.
 //!
-//! The *specification* is the cluster's configuration. A *leftover* certificate is an automatic one
-//! that the specification no longer names. The state keeps it until it expires.
+//! A *leftover* certificate is an automatic one that the specification no longer names. The state
+//! keeps it until it expires.
 
 use twinsite_model::acme::{HostNames, IssuedCertificate};
 use twinsite_model::spec::CertificateSpec;

@@ -1,9 +1,7 @@
 //! Reloads certificates when their files change. If a new file is unusable, the previous
 //! certificate stays active.
 //!
-//! *Files* are the certificates that the specification names. *Automatic* ones are those issued
-//! through ACME, and former files that stand in until then. The [`Resolver`] gives each TLS
-//! handshake its certificate.
+//! The automatic certificates include former files, which stand in until ACME has issued theirs.
 
 use super::certificates::{CertificateError, Certificates, LoadedCertificate, Resolver};
 use super::sources::{AutomaticSource, CertificateSources};

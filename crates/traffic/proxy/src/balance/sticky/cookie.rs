@@ -1,8 +1,7 @@
 //! The affinity cookie. Its value is a list of hashes, separated by dots: one for each group of
 //! upstreams behind a host name.
 //!
-//! An *upstream* is a server behind the proxy, and a *route* sends matching requests to a group of
-//! them. The cookie leads a client's later requests to the same upstream of each group.
+//! The cookie leads a client's later requests to the same upstream of each group.
 
 use http::{HeaderMap, HeaderValue, header};
 use std::fmt;

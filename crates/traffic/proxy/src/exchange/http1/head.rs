@@ -1,7 +1,4 @@
 //! Parses the response head (RFC 9112 section 4).
-//!
-//! *Hop-by-hop* headers describe only the connection to the upstream, and so are not forwarded. The
-//! *framing* is the way in which the body's end is marked: by a length, by chunks, or by the close.
 
 use super::framing::{Framing, ProtocolViolation};
 use crate::exchange::headers::{is_hop_by_hop, named_in, tokens};

@@ -1,8 +1,7 @@
-//! Writes a request to an *upstream*, a server behind the proxy: the head, then the body as it
-//! arrives. The `Stream` is a plain socket or a TLS stream.
+//! Writes a request to an upstream: the head, then the body as it arrives.
 //!
-//! Each write has three parts: `prefix`, `data` and `tail`. Until the first byte is written, the
-//! body can be taken back, so that the request can be retried on another connection.
+//! Until the first byte is written, the body can be taken back, so that the request can be retried
+//! on another connection.
 
 use crate::accept::client_body::BodyError;
 use crate::exchange::upload::{RequestBody, Upload};

@@ -7,9 +7,7 @@
 //! A *fault* is a lasting failure of one scope, and raises an alarm. A scope is *silent* if it used
 //! to respond promptly, and now leaves most requests unanswered.
 //!
-//! An *outcome* is the result of a request or a handshake: `Served`, or a kind of failure. A
-//! *tunnel* is an upgraded connection, such as a WebSocket. Tunnels never count as failures, and
-//! only show that a client without requests is served.
+//! Tunnels never count as failures, and only show that a client without requests is served.
 
 use super::{Outcome, OutcomeCounts, OutcomeSample, OutcomeScope};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,12 +1,4 @@
 //! Collects the samples of all cores, and describes a fault for the operator.
-//!
-//! A *sample* counts the served and the failed requests of one second. A *fault* is a lasting
-//! failure in one *scope*: the TLS handshakes, or a route at one upstream or at none. Scopes name
-//! routes and upstreams by id. A further scope counts the *tunnels*, such as WebSocket connections.
-//!
-//! A *core* is a worker thread. A *route* serves certain HTTP requests or TCP connections, usually
-//! through *upstreams*, the servers behind the proxy. The *table* has the current routes and
-//! upstreams.
 
 use super::judgement::{FailingScope, OutcomeJudge};
 use super::route_log::{RouteLog, RouteTraffic, Suspicion};

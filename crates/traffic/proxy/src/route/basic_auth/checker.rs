@@ -3,9 +3,7 @@
 //! A check is slow on purpose. So the node runs one at a time, remembers each result, and takes the
 //! clients with the fewest recent failures first.
 //!
-//! A `Login` has the user and password from HTTP Basic authentication, and the stored bcrypt hash
-//! to check against. A `Key` is a SHA-256 digest that identifies a login. A *client* is an IPv4
-//! address or an IPv6 /64.
+//! An IPv4 address or an IPv6 /64 counts as one client.
 
 use super::{Key, Login};
 use crate::accept::fair_share::ClientKey;

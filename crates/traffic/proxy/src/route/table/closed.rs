@@ -1,14 +1,11 @@
 //! Finds the closed route that a request would bypass by another reading of its path.
 //!
-//! A route is closed if it responds with an error, or asks for a password.
+//! A route is closed if it responds with an error, or asks for a password. No other spelling of a
+//! path may bypass such a route.
 //!
 //! A *reading* is a path as some server parses it, for example with `\` taken for `/`. An *alias*
 //! is another name of the same page, built from a *stem* such as `/admin` and an *ending* such as
-//! `/index.html`. `own` is the route that the request has matched. The first match wins, so only
-//! earlier routes can be bypassed.
-//!
-//! `input.memo` collects the side results of matching. Its `captures` are the groups of the last
-//! matching `path_regex`, which the route's templates can insert.
+//! `/index.html`. The first match wins, so only earlier routes can be bypassed.
 
 use super::{Route, RoutingTable};
 use crate::route::match_input::MatchInput;

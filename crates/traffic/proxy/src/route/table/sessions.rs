@@ -1,7 +1,7 @@
 //! Which connections of TCP routes may exist. Such a connection is a *session*.
 //!
 //! The rules outlive tables, and each session watches them. A route with `primary_only` follows the
-//! node's orders: they name the *writer* for new sessions, and the *deposed* servers.
+//! node's orders: they name the writer for new sessions, and the *deposed* servers.
 
 use super::{RoutingTable, TcpRoute, Upstream};
 use rustix::time::{ClockId, clock_gettime};

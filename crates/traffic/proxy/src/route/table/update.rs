@@ -1,13 +1,5 @@
 //! Derives a routing table from the replicated state: completely for a new specification, and
 //! otherwise from the differences.
-//!
-//! A *verdict* is an upstream's health as the nodes agree on it, or that it is being drained. A
-//! *set* holds the upstreams of a route, by verdict and site. An upstream's *load* is this node's
-//! counters for it, and its *slots* are the places within its `connections_max`.
-//!
-//! The *specification* is the agreed configuration. A *site* is a datacentre, and a *site order*
-//! ranks the sites whose upstreams get an address's requests. An operator *drains* an upstream to
-//! send new clients elsewhere. A *tunnel* is a relayed connection, such as a WebSocket.
 
 use super::tiers::UpstreamSet;
 use super::{Route, RoutingTable, Selection, TcpRoute, Upstream};

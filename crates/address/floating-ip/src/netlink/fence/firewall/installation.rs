@@ -1,16 +1,7 @@
 //! Creates the tables of an address, verifies them, and removes the tables that they replace.
 //!
-//! A floating IP is *blocked* while this host's firewall rules drop its traffic. An address has
-//! nftables tables of its *own*, or *shares* tables with other addresses. The *base chains* have
-//! the kernel's hooks, and lead the address's packets to its other chains. Those pass a packet only
-//! while the address is in a set and a *deadline* rule has not expired.
-//!
-//! The `RuleSet` is this process's record of the kernel's rules, for all addresses. A verification
-//! of the rules is valid for one *period*, which ends when the rules may have become incomplete.
-//!
-//! A `Firewall` manages one address. Its `name` is the name for its own tables, even if it shares
-//! tables. Its `placement` names the tables, chains and set that it really uses. On a host with
-//! many addresses, sharing limits the number of base chains that every packet passes.
+//! On a host with many addresses, sharing tables limits the number of base chains that every packet
+//! passes.
 
 use super::Firewall;
 use super::removal::note_installation;

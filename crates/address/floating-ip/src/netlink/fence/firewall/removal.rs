@@ -1,17 +1,4 @@
 //! Removes the rules of an address that this node no longer manages.
-//!
-//! An address has nftables tables of its *own*, or *shares* tables with other addresses. The *base
-//! chains* have the kernel's hooks, and lead the address's packets to its other chains. Those pass
-//! a packet only while the address is in a set and a *deadline* rule has not expired. Otherwise the
-//! address is *blocked*.
-//!
-//! A *holder* is a node process that serves the address. It keeps renewing the deadline, each time
-//! for a short *window*. If the process *freezes* (stops running without exiting), the rules thus
-//! block the address.
-//!
-//! The `RuleSet` is this process's record of the kernel's rules, with the socket for changing them.
-//! A `Placement` names an address's tables; its method `object` names the address's chain or set in
-//! them. A `RuleLabel` identifies one rule that the kernel has listed.
 
 use super::INSTALLING;
 use super::installation::{FAMILIES, leave_base_chains};

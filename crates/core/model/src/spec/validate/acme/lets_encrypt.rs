@@ -1,8 +1,5 @@
 //! Limits of Let's Encrypt (`letsencrypt.org/docs/profiles`, `letsencrypt.org/docs/rate-limits`).
 //! They cause only warnings, because the authority may change them or grant an exception.
-//!
-//! `[acme]` names one certificate *authority* and an optional fallback, each by the URL in
-//! `directory`. A *finding* has the path of a key in `cluster.toml`, its problem, and the remedy.
 
 use super::Findings;
 use crate::acme::HostNames;

@@ -1,12 +1,6 @@
 //! Reconnects the participants whose forwarded media has not followed their floating IP.
 //!
-//! With `media.forward`, the owner of a floating IP passes media on to the meeting instance that
-//! has the port. A meeting instance *announces* the address to which its participants must send
-//! their media. A *tunnel* is a client's long-lived connection through the proxy, such as a
-//! WebSocket. It is *stranded* if it survives a move, and its participant's media does not.
-//!
-//! The proxy knows a meeting as a *room*, and a meeting instance as an *upstream*. A *call* is a
-//! participant's media. The *relay* keeps connections open through a planned move.
+//! A tunnel is *stranded* if it survives a move, and its participant's media does not.
 
 use super::HostRelay;
 use std::collections::BTreeMap;

@@ -7,9 +7,7 @@
 //! A message whose `part_of` is set goes only to programs, such as a JSON webhook. People get the
 //! message that it names, which covers it.
 //!
-//! A *subject* identifies one problem, while the title of its alarm may change with the details. An
-//! alarm's *name* is its kind, which several subjects can share. `about` and `part_of` hold names.
-//! The *controller* is the part of the leader that raises and clears alarms.
+//! A *subject* identifies one problem, while the title of its alarm may change with the details.
 
 #[cfg(test)]
 mod tests;

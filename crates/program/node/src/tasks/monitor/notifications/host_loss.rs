@@ -1,9 +1,4 @@
 //! Merges the message about a move into that about its lost owner. Programs still get both.
-//!
-//! A *move*, or `Operation`, gives a floating IP a new owner. A message that is `part_of` another
-//! goes only to programs, such as a JSON webhook, and not to people. `part_of` holds the name of
-//! the covering alarm (`Alarm::as_str`). A problem's `lead` is the alarm whose message describes
-//! the whole problem.
 
 use super::notification_text::{self, Notification};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,14 +1,4 @@
 //! Selects and words notifications.
-//!
-//! A *notice* tells of a decision or an alarm of the leader. A move is *verified* once a probe from
-//! outside has reached the new owner.
-//!
-//! A *move*, or `Operation`, gives a floating IP a new owner. Its `evidence` has the observations
-//! that caused it, as lines of text. A *failback* is the automatic return to the preferred site. A
-//! *forced* move replaces an owner from before an operator's recovery of the cluster.
-//!
-//! The urgency `Alarm` asks an operator to act. `Note` only informs, and `Over` reports that a
-//! problem is resolved.
 
 use twinsite_api::convert::outage_to_pb;
 use twinsite_api::view::outage_length;

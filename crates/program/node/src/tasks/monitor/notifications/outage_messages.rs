@@ -3,8 +3,6 @@
 //! Every voter compares the record of outages with the messages that it knows of, and only the
 //! leader sends. A follower keeps a new outage for a while, because its leader may be lost first.
 //! A change of the leader can therefore repeat a message.
-//!
-//! An alarm's *subject* is a key that stays the same when its details change.
 
 use super::notification_text::{Notification, is_automatic};
 use std::collections::BTreeMap;

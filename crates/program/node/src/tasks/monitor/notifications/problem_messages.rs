@@ -1,9 +1,7 @@
 //! Makes one message for people out of each problem. Programs also get each of its alarms.
 //!
-//! *Programs* are the recipients that process messages, such as a JSON webhook. A *problem* is one
-//! cause with all its consequences. The leader's controller *raises* an alarm once its condition
-//! has persisted, so a problem can list alarms that are not raised yet. `Alarm::as_str` gives an
-//! alarm's name, which is the topic of its message.
+//! An alarm is raised only once its condition has persisted, so a problem can list alarms that are
+//! not raised yet.
 
 use super::notification_text::{self, Notification};
 use std::collections::BTreeMap;

@@ -1,11 +1,9 @@
 //! Copies private keys between the serving nodes. A new key is sent before its record is committed,
 //! and a node that missed it fetches it.
 //!
-//! The *serving* nodes are those with a proxy. The others, the *witnesses*, store no keys.
+//! Witnesses store no keys.
 //!
-//! The keys belong to the accounts, orders and certificates of automatic HTTPS (ACME). Their
-//! *records* in the replicated state name a key only by its ID. Each serving node keeps the keys as
-//! files in its *store*. `on_store` runs a blocking call of the store on another thread.
+//! The records in the replicated state name a key only by its ID.
 
 use crate::peer::on_store;
 use crate::tasks::proposer;

@@ -1,13 +1,7 @@
 //! The cluster as the certificate issuer uses it.
 //!
-//! A *challenge* is the request by which a certificate authority checks that the cluster serves a
-//! host name. Its response is in the state, and a node serves it once its proxy has `published`
-//! that revision. A *second entrance* is a further address of the same service. While it is
-//! *closed*, it refuses clients, so that they use the first.
-//!
-//! For a *DNS challenge*, the authority reads a TXT record instead. A *revision* is a version of
-//! the replicated state. The *serving* nodes are those with a proxy, and the *owner* is the node to
-//! which a floating IP is assigned.
+//! The response to a challenge is in the state, and a node serves it once its proxy has published
+//! that revision.
 
 use super::keys::{self, CALL_TIMEOUT, serving_nodes};
 use crate::peer::{CertificateStatus, PeerError};
