@@ -170,8 +170,8 @@ impl Loopback {
     /// The kernel may keep a socket briefly after its last descriptor was closed. The locks must
     /// outlast it, or the next holder would share the port with that socket.
     ///
-    /// Success empties `opened`. The call fails if any process still listens at one of those
-    /// addresses after `CLOSE_TIMEOUT`. The caller then keeps the locks.
+    /// The call fails if any process still listens at one of those addresses after `CLOSE_TIMEOUT`.
+    /// The caller then keeps the locks.
     async fn wait_until_closed(&self) -> Result<(), AddressProviderError> {
         let deadline = tokio::time::Instant::now() + CLOSE_TIMEOUT;
         let opened = self.state().opened.clone();
@@ -179,8 +179,7 @@ impl Loopback {
         loop {
             let mut still_listening = None;
             for address in &opened {
-                // A failed check does not prove that the listener is gone. `Refused` carries the
-                // kernel's error to the caller.
+                // A failed check does not prove that the listener is gone.
                 let listens = kernel::any_listener(*address).map_err(|error| {
                     AddressProviderError::Refused {
                         address: *address,

@@ -71,8 +71,7 @@ pub struct GuardianConfig {
 
 /// Receives the guardian's events.
 pub trait ReleaseObserver: Send + Sync + 'static {
-    /// Called once per token, after its holder has exited and the address was verified free. The
-    /// program broadcasts the release, so that the other nodes need not wait for the lease's end.
+    /// Called once per token, after its holder has exited and the address was verified free.
     fn ended(&self, ended: EndedToken);
 
     /// Called when the guardian starts to accept connections. The program then reports readiness to
@@ -372,7 +371,6 @@ async fn resume(
             .incarnations
             .unregister(incarnation, registration.number);
         release(
-            // The deadline and the slack of each address no longer matter.
             held.into_iter().map(|(holding, _, _)| holding).collect(),
             incarnation,
             &context,
@@ -406,7 +404,6 @@ struct Watch {
     process: Process,
     /// `None` once the connection is closed.
     reader: Option<FrameReader>,
-    /// The held addresses, their deadlines and the last heartbeat, which decide on a kill.
     watched: WatchedProcess,
     context: GuardianContext,
     /// Earliest time at which an extended lease is recorded.
@@ -591,9 +588,7 @@ async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, context: &Gua
 /// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will
 /// in a moment. Retries indefinitely, because the caller reports the address as free afterwards.
 ///
-/// Each attempt blocks the address, removes it, and verifies the removal. The name `ip` identifies
-/// the address's firewall rules. `threads` limits the concurrent attempts for the addresses of one
-/// process.
+/// Each attempt blocks the address, removes it, and verifies the removal.
 async fn clear_until_done(
     ip: &FloatingIpName,
     addresses: &[SocketAddr],

@@ -21,7 +21,6 @@ pub(super) const WATCHED: u8 = 1;
 pub(super) enum Frame {
     /// Identifies the process. The first frame on every connection.
     Hello { incarnation: Incarnation },
-    /// The node holds a floating IP, whose lease ends at `until`.
     Holding {
         holding: HeldAddress,
         until: BootTime,
@@ -49,7 +48,6 @@ struct Wire {
     kind: u32,
     #[prost(fixed64, tag = "2")]
     incarnation: u64,
-    /// Name of the floating IP.
     #[prost(string, tag = "3")]
     ip: String,
     /// Socket addresses of the floating IP, one for each port. They must be free after a release.

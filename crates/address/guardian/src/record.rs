@@ -38,8 +38,7 @@ pub(super) struct ProcessRecord {
     pub(super) pid: u32,
     /// Start time in kernel ticks. Together with the PID it identifies a process uniquely.
     pub(super) started: u64,
-    /// Each address with its lease deadline and slack. The slack is the time before the deadline
-    /// from which the guardian kills a silent node.
+    /// Each address with its lease deadline and slack.
     pub(super) held: Vec<LeasedAddress>,
 }
 
@@ -114,8 +113,8 @@ impl Record {
     }
 
     /// Starts the thread that passes the newest content to `write` after each change. Changes
-    /// during a write share the next one. `boot` is the kernel's boot ID. `incarnations` is the
-    /// initial content, which is not written until the first change.
+    /// during a write share the next one. `incarnations` is the initial content, which is not
+    /// written until the first change.
     fn start(
         boot: String,
         incarnations: &[ProcessRecord],
@@ -251,8 +250,7 @@ fn read(bytes: &[u8]) -> Option<(String, Vec<ProcessRecord>)> {
     let wire = Wire::decode(body).ok()?;
     let incarnations = wire.incarnations.into_iter().map(|recorded| {
         // The addresses are stored as `Holding` frames of the node's protocol, so any other frame
-        // means damage. `decode` removes one frame from the front of `frames`, and returns
-        // `Ok(None)` once no whole frame is left.
+        // means damage.
         let mut frames = recorded.held;
         let mut held = Vec::new();
         while let Some(frame) = decode(&mut frames).ok()? {

@@ -151,10 +151,8 @@ struct ExecResponse {
     findings: Vec<String>,
 }
 
-/// The API for one floating IP.
 struct Route {
     config: Arc<ExecConfig>,
-    /// The floating IP, and the server of each node.
     to: RouteTargets,
     /// The last move that the program accepted, until the address arrives or `ROUTED_TIMEOUT` ends.
     /// No data from the response is kept.
@@ -246,8 +244,7 @@ impl Route {
     }
 
     /// Asks the program to route the address to the node `call.to`, no later than `until`. `Ok`
-    /// means that the move is done or in progress. A node without `provider_server` in
-    /// `cluster.toml` is `Refused`, with the message from `unnamed`.
+    /// means that the move is done or in progress.
     async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(call.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;

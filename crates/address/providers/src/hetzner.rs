@@ -103,11 +103,9 @@ impl HetznerRobot {
     }
 }
 
-/// The API for one floating IP.
 #[derive(Clone)]
 struct Route {
     account: Arc<Account>,
-    /// The floating IP, and each node's server as `provider_server` in `cluster.toml` names it.
     to: Arc<RouteTargets>,
     /// `/failover/203.0.113.7`.
     path: String,
@@ -244,11 +242,9 @@ impl Route {
     }
 
     /// Asks Robot to route the address to the node `call.to`. Succeeds once Robot confirms that, or
-    /// has the request and does not reject it promptly. A node without `provider_server` is
-    /// `Refused`.
+    /// has the request and does not reject it promptly.
     ///
-    /// No data is sent after `until`, the call's deadline. The cluster may order another move after
-    /// that time, and a late request could undo that move.
+    /// No data is sent after `until`, because a late request could undo a newer move.
     async fn request_move(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self
             .to
@@ -370,7 +366,6 @@ impl Route {
         result.inspect_err(|error| tracing::warn!(ip = %self.to.ip, %error, "Hetzner move failed"))
     }
 
-    /// Returns the error message for a node whose server has no identifier at Robot.
     fn unknown_server(&self, node: NodeId) -> String {
         let kind = if self.to.address.is_ipv6() {
             "an IPv6 subnet"

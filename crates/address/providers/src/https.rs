@@ -139,7 +139,6 @@ impl HttpsClient {
         body: impl Into<Bytes>,
         options: SendOptions<'_>,
     ) -> Result<HttpResponse, HttpsError> {
-        // `admit` only checks the budget. `exchange` counts the request once it has a connection.
         if let Some((budget, priority)) = options.budget {
             budget.admit(priority).map_err(HttpsError::Deferred)?;
         }

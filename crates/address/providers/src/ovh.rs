@@ -94,13 +94,10 @@ impl OvhClient {
 /// The API for one address.
 struct Route {
     client: Arc<Client>,
-    /// The floating IP, and each node's server as `provider_server` in `cluster.toml` names it.
-    /// `prefix()` is what OVH moves: the address alone, or its whole block.
     to: RouteTargets,
     /// `/ip/198.51.100.7%2F32`.
     path: String,
-    /// This node's last call. Its `response` is the task ID, if OVH has answered. The entry expires
-    /// after the timeout given to `begin`.
+    /// This node's last call. Its `response` is the task ID, if OVH has answered.
     pending_call: PendingCall<Option<u64>>,
     /// The unfinished task, and the last provider call at the time. A later call makes the entry
     /// obsolete.
@@ -182,7 +179,6 @@ impl Route {
             .read::<Task>(&format!("{}/task/{task}", self.path), priority)
             .await
         {
-            // `client.now()` is the time on OVH's clock, or on this host's if OVH's is unknown.
             Ok(seen) if !seen.has_ended() && seen.age(self.client.now()) >= TASK_TIMEOUT => {
                 tracing::warn!(
                     ip = %self.to.ip,
@@ -212,12 +208,10 @@ impl Route {
         Ok(has_stopped_blocking)
     }
 
-    /// Asks OVH to move the address to the node `call.to`, and remembers the resulting task. The
-    /// address counts as busy while `pending_call` is set. `Ok` means only that OVH has created the
-    /// task. `Refused` means that the route is unchanged, as for a node without `provider_server`.
+    /// Asks OVH to move the address to the node `call.to`, and remembers the resulting task. `Ok`
+    /// means only that OVH has created the task.
     ///
-    /// No data is sent after `until`, the call's deadline. The cluster may order another move after
-    /// that time, and a late request could undo that move.
+    /// No data is sent after `until`, the call's deadline.
     async fn call(&self, call: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(call.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
@@ -226,8 +220,6 @@ impl Route {
         // Record the call before sending, because it may be cancelled at any moment.
         self.pending_call.begin(call.to, None, TAKEN_TIMEOUT);
 
-        // `change` sends one POST without retries. `query` is OVH's ID of that request, which OVH's
-        // support asks for.
         match self
             .client
             .change::<Task>(&format!("{}/move", self.path), body, until)
@@ -271,13 +263,11 @@ impl Route {
     /// than the first, because an abandoned check wastes the budget.
     async fn findings(&self) -> Option<Vec<String>> {
         let address = self.to.prefix();
-        // `check` sends a GET like `read`, with a longer timeout because no move waits for it.
         let view: IpView = match self.client.check(&self.path, Priority::Routine).await {
             Ok(view) => view,
             Err(error) if error.is_deferred() => return None,
             Err(error) => return Some(vec![format!("{address}: {error}")]),
         };
-        // `check_credential` also returns `None` if the budget defers its request.
         let mut findings = self
             .client
             .check_credential(&format!("{}/move", self.path))
@@ -289,8 +279,7 @@ impl Route {
             .await
         {
             Ok(destinations) => {
-                // A candidate is a node that may own the address. The server that has the address
-                // now need not be among the destinations.
+                // The server that has the address now need not be among the destinations.
                 let current_server = view.routed_to();
                 let candidates = self.to.servers.iter().filter(|server| server.is_candidate);
                 let barred = candidates.filter(|server| {

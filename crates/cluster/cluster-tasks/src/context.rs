@@ -31,7 +31,6 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     pub controller_task: ControllerHandle,
     /// The other nodes.
     pub peers: P,
-    /// Lists the node's tasks, and detects those that end unexpectedly.
     pub supervisor: Supervisor,
     /// Ends the tasks, after the node has shut down.
     pub stop: CancellationToken,
@@ -45,7 +44,6 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     pub provider_statuses: ProviderStatusMap,
     /// The other nodes that respond to pings.
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
-    /// The measured delays of round trips, and of renewing the leases on floating IPs.
     pub margins: Margins,
     /// Faults with which this node keeps running, such as a wrong clock. The leader raises alarms
     /// for them.
@@ -63,7 +61,6 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     pub(crate) writers: Mutex<WriterStatus>,
     /// The observations of the managed Redis, once their task exists.
     pub(crate) redis: OnceLock<LocalRedisStatus>,
-    /// Whether the node stops for a reload, in which a new process replaces this one.
     pub is_reloading: Arc<AtomicBool>,
     is_draining: AtomicBool,
 }

@@ -70,7 +70,7 @@ pub struct StateReconciler<M: NodeRuntime, P: PeerRpc, S: NodeHooks> {
     hooks: S,
     sessions: Sessions,
     outside: Arc<ExternalProber>,
-    /// The client connections and the relay. `None` on a witness, a node that only votes.
+    /// `None` on a witness, a node that only votes.
     traffic: Option<ClientTraffic>,
     ip_supervisor: FloatingIpSupervisor<M>,
     /// The state of the last pass.
@@ -119,7 +119,6 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
         let mut checked_at = M::boot_now();
         loop {
-            // Shows in the node's table of tasks that this task has completed a pass.
             record_task_progress();
 
             // A pending arrival waits for a provider's route. Without a quorum, an entrance may
@@ -290,7 +289,6 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         self.context.quorum.applied(state);
         self.observe_arrivals(state);
 
-        // `spec_changed` is the revision at which the specification last changed.
         let is_new_spec = before.spec.is_none() || before.spec_changed() != state.spec_changed();
         if is_new_spec && let Some(spec) = &state.spec {
             self.hooks.configure(spec);
@@ -305,7 +303,6 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
         // The order in which voters stand for election depends on the sites of the owners.
         self.context.raft.set_election_order(&election_order(state));
-        // The proxy, the rooms and the probes each follow the difference from the last pass.
         self.hooks.follow(&before, state, &self.arrivals);
         self.follow_upstreams(&before, state);
         self.probe_new_owners(&before, state);
@@ -314,7 +311,6 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         // which drops the handovers of ended moves.
         self.complete_arrivals(state);
         if let Some(traffic) = &self.traffic {
-            // An error means that this host cannot keep connections through a move.
             if let Ok(relay) = &traffic.relay {
                 relay.follow::<M>(
                     state,
@@ -334,7 +330,6 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             self.ip_supervisor.reconcile_ports(spec, &self.closed);
             self.disconnect_closed();
         }
-        // Wakes the task that tells the meeting instances which media address to announce.
         self.context.announce_again.notify_one();
     }
 
@@ -452,9 +447,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 continue;
             };
 
-            // A former owner is lost if its silence caused the move, and it is still unreachable.
-            // Its connections stay open at this host's meeting instances, which would take a
-            // returning participant for an intruder.
+            // A lost owner's connections stay open at this host's meeting instances, which would
+            // take a returning participant for an intruder.
             if let Some(stale) = lost_owner::stale_connections(state, &ip.name, &reachable) {
                 // Before the first pings have returned, every node looks lost. The arrival stays
                 // `Observed`, so a later pass tries again.

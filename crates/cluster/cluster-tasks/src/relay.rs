@@ -96,7 +96,6 @@ struct Inner {
     me: NodeId,
     kernel: Arc<dyn RelayKernel>,
     sockets: Arc<dyn ClientSockets>,
-    /// This node's role at each address, the grants, and the time of the last new certificate.
     roles: AddressRoles,
     timeout: Mutex<Duration>,
     keeper: Mutex<Keeper>,
@@ -239,13 +238,10 @@ impl Relay {
                 self.clean_up(now);
             }
 
-            // The keeper probes quiet clients, and aborts connections whose packets do not arrive.
-            // The forwarder sends each changed status, and resets the clients of lost connections.
             self.0.keeper.lock().watch(now, self.timeout());
             self.0.forwarder.lock().tick(now);
 
             // A link that is silent, or has an outdated process or certificate, counts as missing.
-            // `dialling` ensures that only one task at a time opens a link to a peer.
             let peers = self.peers();
             for peer in &peers {
                 if !self.0.keeper.lock().is_linked(*peer, &self.0.roles)
@@ -255,7 +251,6 @@ impl Relay {
                 }
             }
 
-            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
 
             // An idle relay needs no timer, and sleeps until a handover or a link wakes it.

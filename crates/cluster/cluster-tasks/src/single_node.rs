@@ -148,11 +148,8 @@ impl SingleNode {
     /// Proposes the steps that follow the assignment of the address, and closes the move as
     /// verified. Ignores every rejection, such as that of a step that is already done.
     ///
-    /// An *operation* is one move of the address. Its last steps confirm that the new owner holds
-    /// the address (`Observe`), and that the meeting servers name the right media address
-    /// (`Announce`). A probe from outside then confirms the move (`Verify`). In a real cluster, the
-    /// leader's controller proposes these steps. This fixture starts no controller, and checks none
-    /// of those facts.
+    /// In a real cluster, the leader's controller proposes these steps. This fixture starts no
+    /// controller, and confirms nothing.
     pub(crate) async fn finish(&self, operation: OperationId) {
         let ip = self.ip();
         for step in [Step::Observe, Step::Announce, Step::Verify] {

@@ -186,7 +186,6 @@ impl EvaluationPass<'_> {
         self.apply_placement(ip, &subject, placement_decision);
     }
 
-    /// Has the hosting provider route an address to its owner, if that takes calls to an API.
     fn reconcile_routing(&mut self, ip: &FloatingIpSpec) {
         if !ip.provider.needs_calls() {
             return;
@@ -204,7 +203,6 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Decides which of the Redis servers that the cluster manages is the primary.
     fn choose_redis_primary(&mut self) {
         let is_down = self
             .view()
@@ -273,7 +271,6 @@ impl EvaluationPass<'_> {
                     leader_term.placement.clear_notice(&ip.name);
                 }
             }
-            // A move is needed, but the leader waits, at most until this time.
             PlacementDecision::Wait { until, .. } => self.wake_at(Some(until)),
             PlacementDecision::Move(wanted) => {
                 let decision = wanted.decision(ip, owner);
@@ -283,7 +280,6 @@ impl EvaluationPass<'_> {
                 }
 
                 let Some(view) = self.view() else { return };
-                // The list is empty because an automatic move overrides no safety rule.
                 let command = wanted.command(&view, ip, owner, Vec::new());
                 let is_proposed = self.propose(subject, vec![command]);
                 if is_proposed {
@@ -292,9 +288,8 @@ impl EvaluationPass<'_> {
                 }
             }
             PlacementDecision::Blocked(blocked) => {
-                // `rules` has the results of the safety rules for the best target. `unfit` says why
-                // the other nodes cannot be targets. Every evaluation finds the move blocked again,
-                // so operators get another notice only if this key changes.
+                // Every evaluation finds the move blocked again, so operators get another notice
+                // only if this key changes.
                 let notice_key = format!(
                     "{:?} {:?} {:?}",
                     blocked.cause.reason,
@@ -331,9 +326,8 @@ impl EvaluationPass<'_> {
     fn propose_verdicts(&mut self) {
         let Some(view) = self.view() else { return };
 
-        // `receivers` are the nodes that get the clients' packets. `observers` are the nodes whose
-        // votes count. If all receivers are at one site, the observers there decide a tie. A closed
-        // address refuses its clients, and so does not count.
+        // If all receivers are at one site, the observers there decide a tie. A closed address
+        // refuses its clients, and so does not count.
         let open = view
             .spec
             .floating_ips
@@ -348,7 +342,6 @@ impl EvaluationPass<'_> {
             return;
         }
 
-        // An earlier proposal of verdicts may be pending, or its retry may not be due yet.
         if !view
             .leader_term
             .proposals
@@ -368,7 +361,6 @@ impl EvaluationPass<'_> {
                 return;
             };
 
-            // An upstream outside the specification gives `None`, and gets no new verdict.
             let committed_verdict = |upstream: &twinsite_model::UpstreamName| {
                 index.upstream_site(upstream)?;
                 Some(
@@ -505,8 +497,7 @@ impl EvaluationPass<'_> {
         conditions
     }
 
-    /// Stores the grades: how well each candidate could serve each address, and since when.
-    /// `explain` shows that age.
+    /// Stores each candidate's grade, and since when it holds. `explain` shows that age.
     fn sample_grades(&mut self) {
         let Some(view) = self.view() else { return };
         let candidates = view
@@ -548,8 +539,6 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Closes and opens second entrances, which are further addresses of the same service. One that
-    /// is cut off from the first address's site refuses its clients, so that they use the first.
     fn judge_entrances(&mut self) {
         let has_any = self.spec.floating_ips.iter().any(|ip| ip.joins.is_some());
         if !has_any {
@@ -570,7 +559,6 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Keeps or undoes a specification that is on trial, which means applied provisionally.
     fn judge_trial(&mut self) {
         let Some(view) = self
             .view()

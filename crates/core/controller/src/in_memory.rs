@@ -102,7 +102,6 @@ impl InMemoryCluster {
                     } => {
                         let applied = self.commit(&proposal);
                         outputs.push(Output::Commit(proposal.command, applied.events.clone()));
-                        // The controller matches the result to its proposal by the ticket.
                         inputs.push_back(Input::ProposalDone {
                             ticket,
                             outcome: Ok(applied),

@@ -198,7 +198,7 @@ impl LeaseClient {
     pub fn step(&mut self, now: BootTime, input: LeaseClientInput) -> Vec<LeaseClientAction> {
         let mut actions = Vec::new();
         // The lease may have ended while the process was suspended, so every input checks for
-        // expiry first. With the seeded bug, only a tick does.
+        // expiry first.
         let is_tick = matches!(input, LeaseClientInput::Tick);
         let checks_expiry = DisabledRule::IgnoreSuspend.hook(true, is_tick);
         if checks_expiry {
@@ -313,7 +313,6 @@ impl LeaseClient {
                     self.give_up_gracefully(actions);
                 }
             }
-            // The address has no owner, or belongs to another node or incarnation.
             None => {
                 self.give_up_immediately(actions);
                 self.sent.clear();
@@ -474,7 +473,6 @@ impl LeaseClient {
 
         match self.phase {
             Phase::Acquiring { token, .. } | Phase::Holding { token, .. } => {
-                // The response repeats this sequence number.
                 self.seq += 1;
                 // A granted lease counts from this time.
                 self.sent.insert(self.seq, now);
@@ -500,7 +498,6 @@ impl LeaseClient {
                     node: self.node,
                     incarnation: self.incarnation,
                     token,
-                    // The owner itself releases here. After a crash, its guardian process does.
                     by: ReleaseSource::Holder,
                 }));
             }

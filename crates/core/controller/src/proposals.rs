@@ -86,7 +86,6 @@ impl Controller {
         outcome: Result<ApplyResult, ProposalFailure>,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        // `self.tickets` is the last ticket that was issued.
         let next_ticket = ProposalId(self.tickets + 1);
         let Some(leader_term) = &mut self.leader_term else {
             return;
@@ -211,8 +210,7 @@ impl Controller {
             return Err(OperatorRefusal::NoSpec);
         };
 
-        // A client repeats a request whose response was lost. `request.request` is the client's ID,
-        // under which the state remembers the first execution.
+        // A client repeats a request whose response was lost.
         if let Some(id) = &request.request
             && let Some(revision) = state.earlier_call(id)?
         {
@@ -239,9 +237,8 @@ impl Controller {
         };
 
         let plain = |command| propose(pending.clone(), command);
-        // A removed node or a withdrawn certificate can cost a voter. `quorum_guard` checks that a
-        // quorum remains. The shared subject lets it refuse a second such request while one is
-        // pending.
+        // A removed node or a withdrawn certificate can cost a voter. The shared subject lets
+        // `quorum_guard` refuse a second such request while one is pending.
         let exclude = |command| {
             let pending = PendingProposal {
                 subject: Subject::Exclusion,
@@ -301,7 +298,6 @@ impl Controller {
                     reason: reason.clone(),
                 })
             }
-            // A draining upstream, which is a server behind the proxy, gets no new work.
             OperatorAction::SetDrain {
                 upstream,
                 draining,
@@ -351,8 +347,6 @@ impl Controller {
                     })),
                 }
             }
-            // A drill is a rehearsal, such as a move and its return. `runner` is the node that runs
-            // the drill, and `incarnation` identifies that node's present process.
             OperatorAction::BeginDrill {
                 name,
                 person,

@@ -229,7 +229,6 @@ fn appoint_first(view: &View<'_>) -> NextAction {
 /// Records whether the primary has a replica. Begins a switch if the primary is lost, is stopping,
 /// is impaired, or should follow the floating IP.
 fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
-    // The policy `observe_only` and an operator's pause both forbid automatic switches.
     let is_automatic = !view.spec.policy.observe_only && view.state.pause.is_none();
 
     // A restarted server may have lost writes, so it is no longer the appointed primary.
@@ -287,7 +286,6 @@ fn switch_from_running(
     seen: RedisServerView,
     is_automatic: bool,
 ) -> NextAction {
-    // A node reports `draining` when it wants no new work, as during its shutdown.
     let is_stopping = view
         .contact(primary.node)
         .heard()
@@ -307,8 +305,6 @@ fn switch_from_running(
     if let Contact::Awaited { until } = owner_contact(view) {
         return NextAction::wait(Some(until), "the owner to be heard");
     }
-    // A takeover replaces an impaired primary by a replica. `takeover` names none if the primary is
-    // not impaired, if no replica is suitable, or soon after the last takeover.
     if is_automatic && let Some((to, why)) = impairment::takeover(view, primary, seen) {
         return begin(primary, Some(to), why);
     }
@@ -396,7 +392,6 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         // endpoint may still run with permits from other nodes.
         Some(EndpointView::None) | None => node.kind.serves(),
     };
-    // `permit` is the duration of a permit. `outlast` adds the possible drift of the clocks.
     let wait = view.timing.outlast(primary.permit);
 
     // Every permit stems from a request made before the primary was revoked. This leader saw the

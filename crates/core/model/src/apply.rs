@@ -165,13 +165,10 @@ impl State {
             Command::EndTrial { trial, failure } => {
                 Ok(self.end_trial(revision, *trial, failure.as_deref()))
             }
-            // A lease is an owner's time-limited right to answer. Those of earlier specifications
-            // have expired, so a new leader need not wait for them.
             Command::ForgetLongerLeases { spec_changed } => {
                 Ok(self.forget_longer_leases(*spec_changed))
             }
             Command::RecordOutages { outages } => Ok(self.record_outages(outages)),
-            // An entrance is one of a service's addresses. A closed one refuses its clients.
             Command::CloseEntrance {
                 ip,
                 why,
@@ -182,8 +179,6 @@ impl State {
             Command::PutNode { node } => self.put_node(revision, node),
             Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),
             Command::RaiseFormat { format } => self.raise_format(*format),
-            // An incarnation is one run of a node's process. `format_max` is the newest format that
-            // the process reads.
             Command::RecordIncarnation {
                 node,
                 incarnation,
@@ -198,13 +193,11 @@ impl State {
                 };
                 self.record_incarnation(*node, recorded)
             }
-            // A verdict is the agreed health of an upstream.
             Command::SetVerdicts { verdicts } => self.set_verdicts(now, verdicts),
             Command::ChooseWriter { route, upstream } => {
                 self.choose_writer(revision, route, upstream)
             }
             Command::ActivateWriter { route, chosen } => Ok(self.activate_writer(route, *chosen)),
-            // A draining upstream keeps its live rooms, and new rooms go elsewhere.
             Command::SetDrain {
                 upstream,
                 draining,
@@ -220,7 +213,7 @@ impl State {
                 };
                 self.set_drain(upstream, draining.then_some(drain))
             }
-            // A pause stops automatic moves. `AHEAD_MAX` ensures that every pause expires.
+            // `AHEAD_MAX` ensures that every pause expires.
             Command::Pause { until, reason } => {
                 if *until > now.plus(AHEAD_MAX) {
                     return Err(Refusal::TooFarAhead);
@@ -235,9 +228,7 @@ impl State {
             }
             Command::Resume { expired } => Ok(self.resume(*expired, by)),
             Command::CorrectClock { after, to } => Ok(self.correct_clock(*after, proposal.at, *to)),
-            // The breaker limits the number of automatic failovers. A reset clears the count.
             Command::ResetBreaker => Ok(self.reset_breaker(by)),
-            // `statement` is the operator's account of the lost machines.
             Command::RaiseGeneration {
                 generation,
                 statement,
@@ -256,11 +247,9 @@ impl State {
                 };
                 Ok((Effect::Done, vec![event]))
             }
-            // The addresses that upstreams give to their clients, as the node `by` read them.
             Command::RecordAnnounced { by, announced } => {
                 Ok(self.record_announced(now, *by, announced))
             }
-            // An operation is one move of a floating IP.
             Command::BeginOperation { .. }
             | Command::StartStep { .. }
             | Command::FinishStep { .. }
@@ -269,7 +258,6 @@ impl State {
             | Command::Retarget { .. }
             | Command::CloseOperation { .. }
             | Command::AbortOperation { .. } => self.drive_operation(revision, proposal),
-            // `token` grows with each change of an owner, which exposes an outdated writer.
             Command::PinRoom {
                 room,
                 upstream,
@@ -278,11 +266,9 @@ impl State {
             } => self.pin_room(revision, *room, upstream, replace.as_ref(), *token),
             Command::TouchRooms { rooms, token } => self.touch_rooms(rooms, *token),
             Command::ExpireRooms { before } => Ok(self.expire_rooms(*before)),
-            // A provider call asks the hosting provider's API to reroute a floating IP.
             Command::SendProviderCall { .. }
             | Command::RecallProviderCall { .. }
             | Command::EndProviderCall { .. } => self.drive_provider_call(&proposal.command),
-            // A drill rehearses a scenario, such as a switchover, on the live cluster.
             Command::BeginDrill { .. } => self.begin_drill(revision, &proposal.command),
             Command::StopDrill { drill, reason } => self.stop_drill(*drill, by, reason),
             Command::EndDrill {
@@ -290,7 +276,6 @@ impl State {
                 outcome,
                 summary,
             } => self.end_drill(*drill, *outcome, summary),
-            // The keys of TLS session tickets derive from `secret`.
             Command::RotateTicketKey { secret } => Ok(self.rotate_ticket_key(now, secret)),
             Command::Redis(command) => self.drive_redis(now, by, command),
             Command::Acme(command) => self.apply_acme(revision, command),

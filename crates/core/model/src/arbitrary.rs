@@ -136,7 +136,6 @@ fn outcome() -> impl Strategy<Value = Outcome> {
     ])
 }
 
-/// The safety rules that a move overrides.
 fn rules() -> impl Strategy<Value = Vec<SafetyRule>> {
     vec(select(SafetyRule::ALL.to_vec()), 0..4)
 }
@@ -242,8 +241,8 @@ fn new_verdict() -> impl Strategy<Value = NewVerdict> {
     })
 }
 
-/// Any command that begins, advances or ends the move of a floating IP. Only `detection`, the time
-/// from an outage's start to the decision, does not vary.
+/// Any command that begins, advances or ends the move of a floating IP. Only `detection` does not
+/// vary.
 fn journal_command() -> BoxedStrategy<Command> {
     prop_oneof![
         (
@@ -616,9 +615,6 @@ fn earlier_spec() -> impl Strategy<Value = EarlierSpec> {
 
 /// A state in the newest format or, one time in four, in the first. The fields that are not named
 /// below keep their defaults. `numbers` supplies the numeric fields, some of which share a value.
-///
-/// `moves` counts changes of owner. `pending_spec` waits for a fence, and `spec_settled` is the
-/// revision of its last progress. `longest_lease` bounds the leases that a new leader waits out.
 pub(crate) fn state() -> impl Strategy<Value = State> {
     let numbers = (any::<[u64; 7]>(), of(spec()));
     let verdict =

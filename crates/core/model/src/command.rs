@@ -432,7 +432,6 @@ impl Command {
             }
             Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
             Self::BeginOperation {
-                // An operator's move that keeps no connection.
                 reason: Reason::OperatorClose,
                 ..
             }
@@ -445,7 +444,6 @@ impl Command {
             // Format 9 is `AVAILABILITY`. It added the reasons `Reconfigured` and `Unreachable`.
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
             Self::WithdrawCertificate { .. } => Format::AVAILABILITY,
-            // `ProviderReady` requires a node with the credentials to route the address.
             Self::BeginOperation { overrides, .. }
                 if overrides.contains(&SafetyRule::ProviderReady) =>
             {

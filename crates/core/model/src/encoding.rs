@@ -93,14 +93,10 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
 
 /// Decodes a log entry as a program would that supports formats up to `newest`. Tests pass an older
 /// format to stand in for an older program.
-///
-/// `at` and `by` give the proposal's time and proposer. `expected_revision` makes the command
-/// conditional on the version of the whole state, and each precondition on that of one object.
 pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, DecodeError> {
     let (format, message): (_, wire::LogProposal) = without_header(Kind::Proposal, bytes, newest)?;
 
-    // A request id lets the cluster recognise the retry of an API call. The call's digest tells
-    // apart two calls with the same id, so it is never written without one.
+    // A digest tells apart two calls with the same id, so it is never written without one.
     if message.request_id.is_none() && !message.request_digest.is_empty() {
         return Err(DecodeError::invalid(
             "request_digest",

@@ -300,7 +300,7 @@ impl Event {
 }
 
 /// Describes an event of the managed Redis in one line for operators; `None` for other events.
-/// `name` returns a node's name. The Redis *beside* a node is the server on that node's host.
+/// `name` returns a node's name.
 pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {
         Event::RedisGivenUp { to: Some(to), why } => {
@@ -315,7 +315,6 @@ pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<
         Event::RedisAppointed {
             node, mode, loss, ..
         } => {
-            // A loss names the writes that may be missing, as in "the last 140 ms".
             let loss = loss.map_or_else(String::new, |loss| format!("; it may lack {loss}"));
             let replica = match mode {
                 RedisMode::Paired => "with a replica",

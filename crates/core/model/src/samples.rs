@@ -184,11 +184,9 @@ trusted_proxies = ["10.9.0.0/24", "2001:db8::/32"]
 }
 
 /// The sample specification with TLS to clients and upstreams, the PROXY protocol, and the settings
-/// for weights, retries, ejection and slow start. *Ejection* suspends an upstream after consecutive
-/// failed requests. *Slow start* gradually raises a recovered upstream's share of requests.
+/// for weights, retries, ejection and slow start.
 ///
-/// It is named after [`Format::EDGE`], the version of the stored data that introduced these
-/// settings.
+/// It is named after [`Format::EDGE`], which introduced these settings.
 pub(crate) fn spec_with_edge() -> ClusterSpec {
     let more = r#"
 [[certificate]]
@@ -311,8 +309,6 @@ pub(crate) fn upstream(name: &str) -> UpstreamName {
 /// Returns sample log entries, each with the name of its golden file. A command appears again for
 /// values that need a later version of the stored form. The entries are independent, and do not
 /// form a valid log.
-///
-/// The files keep older names: a *life* is an incarnation, and an *errand* is a provider call.
 pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
     let ip = || "public".parse().unwrap();
     let operation = OperationId(40);
@@ -708,8 +704,6 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         ),
     ];
 
-    // The commands share their metadata: the leader's time, the proposer, the API request's id, and
-    // the revision that the state must have.
     let proposal = |(name, command)| {
         let proposal = Proposal {
             at: WallTime(1_800_000_000_000),
@@ -722,8 +716,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         (name, proposal)
     };
 
-    // The submodules supply further samples. The last one brings its own metadata, because it
-    // covers `preconditions`.
+    // The last group brings its own metadata, because it covers `preconditions`.
     commands
         .into_iter()
         .chain(acme_commands())

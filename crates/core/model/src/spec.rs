@@ -168,13 +168,11 @@ impl ClusterSpec {
 
     /// Returns the oldest format that supports all settings in use.
     ///
-    /// A [`Format`] is a numbered version of the replicated log and state. During an upgrade, the
-    /// cluster keeps a format that its older programs can read. A change that needs a newer format
-    /// is rejected, because such a program would have to stop at that log entry.
+    /// A change that needs a newer format than the cluster's is rejected, because an older program
+    /// would have to stop at that log entry.
     ///
-    /// Each condition tests for the settings that one format introduced; `is_of_format_N` does so
-    /// for format N. A format bundles unrelated changes and is named after only one of them, so its
-    /// name need not describe the condition. Formats that added no setting have no branch.
+    /// A format bundles unrelated changes and is named after only one of them, so its name need not
+    /// describe the settings that need it.
     ///
     /// Each format includes all earlier ones. The checks therefore run from the newest format to
     /// the oldest, and the first match covers every other setting.
@@ -184,7 +182,6 @@ impl ClusterSpec {
         } else if self.is_of_format_17() {
             Format::EXCLUSIONS
         } else if !self.media.enabled {
-            // Format 16 added services without media, that is, without audio and video.
             Format::RECORDS
         } else if self.is_of_format_15() {
             Format::GATEWAY
@@ -193,10 +190,8 @@ impl ClusterSpec {
             .iter()
             .any(FloatingIpSpec::is_of_format_14)
         {
-            // Format 14 added a floating IP's prefix and gateway.
             Format::FOUNDING
         } else if self.nodes.len() > NODES_BEFORE_SCALE {
-            // Format 13 raised the limit on the number of nodes.
             Format::SCALE
         } else if self
             .routes
@@ -204,14 +199,12 @@ impl ClusterSpec {
             .filter_map(|route| route.respond.as_ref())
             .any(|it| it.body.has_line_break())
         {
-            // Format 12 added response bodies of several lines.
             Format::API
         } else if self.is_of_format_11() {
             Format::WEB
         } else if self.is_of_format_10() {
             Format::MEETINGS
         } else if !self.redis.is_default() {
-            // Format 8 added the managed Redis.
             Format::REDIS
         } else if self.is_of_format_7() {
             Format::TWO_SITES
@@ -220,10 +213,8 @@ impl ClusterSpec {
         } else if self.routes.iter().any(RouteSpec::is_of_format_5)
             || !self.proxy.trusted_proxies.is_empty()
         {
-            // Format 5 added trusted proxies, and routes' conditions, responses and header changes.
             Format::ROUTES
         } else if !self.drills.is_default() {
-            // Format 3 added drills, which rehearse scenarios on the live cluster.
             Format::DRILLS
         } else {
             Format::FIRST

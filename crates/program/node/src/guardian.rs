@@ -33,8 +33,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after the start of a broadcast. Addresses that become free meanwhile share the next one.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
 
-/// Runs the guardian until it receives a termination signal. `config_file` is that of the guarded
-/// node, and `log` is the format of the log on standard error.
+/// Runs the guardian until it receives a termination signal.
 ///
 /// `twinsite_guardian::run` watches each node process that connects. This function adds the
 /// connections to the cluster, over which the releases are sent.

@@ -119,7 +119,6 @@ struct Family {
     destination: PacketField,
     /// The connection tracking key that loads the destination from before the translation.
     original_destination: u32,
-    /// Name of the chain with the rules from `to_instance`.
     instances: &'static str,
 }
 
@@ -161,10 +160,6 @@ pub(super) fn relayed() -> [Rule; 2] {
 /// Returns the rules of one floating IP. They lead its UDP and TCP packets to the chain of the
 /// instances, and masquerade the forwarded ones. They drop its packets while this host lacks the
 /// address.
-///
-/// The chain `arrive` filters incoming packets, and `leave` filters outgoing ones. `send` jumps to
-/// the rules from `to_instance`, which translate the destination. `return` masquerades. A packet to
-/// a port of no instance stays untranslated, and goes to this host's own sockets.
 pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
     let Family {
         version,

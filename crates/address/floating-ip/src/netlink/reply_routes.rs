@@ -91,7 +91,6 @@ pub fn route_replies(wanted: &[ReplyRoute], managed: &BTreeSet<IpAddr>) -> io::R
     }
 
     for (address, table) in installed_rules.clone() {
-        // Only a managed address's rule that is no longer wanted is removed.
         if !managed.contains(&address) || wanted_rules.contains(&(address, table)) {
             continue;
         }
@@ -160,7 +159,6 @@ fn fill_table(socket: &mut NetlinkSocket, table: u32, wanted: &ReplyRoute) -> io
         )
     });
 
-    // `Selector::default()` selects all destinations, which makes the default route.
     for (destination, gateway) in prefix_route
         .into_iter()
         .chain([(Selector::default(), Some(wanted.gateway))])

@@ -34,8 +34,7 @@ pub(super) enum RunError {
 /// The program is not started after `until`, and its whole group is killed after `timeout`. For the
 /// group to end by `until`, the caller must choose `timeout` accordingly.
 ///
-/// `until` is the deadline of a move, counted from the host's boot. Unlike `timeout`, the deadline
-/// also covers a stall of this process before the call.
+/// Unlike `timeout`, `until` also covers a stall of this process before the call.
 pub(super) async fn run(
     program: &Path,
     arguments: &[String],

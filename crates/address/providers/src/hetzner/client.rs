@@ -109,11 +109,8 @@ const LOGIN_REMEDY: &str = "write the password of the web service user to its fi
 
 impl From<CallError> for RoutedError {
     /// Classifies a failed call by whether it may have changed the route, and adds the remedy.
-    /// `Refused` means that it has not, and `Unanswered` that it may have. A request that the
-    /// budget held back is `Deferred`.
     fn from(error: CallError) -> Self {
         match error {
-            // An unsent request becomes `Refused` or `Deferred`, and a sent one `Unanswered`.
             CallError::NoAnswer(why) => why.into(),
             CallError::NotUnderstood(why) => {
                 Self::Unanswered(format!("invalid response from Hetzner: {why}"))

@@ -443,8 +443,7 @@ impl Client {
     /// rate limit, all requests of this budget pause. `timeout` includes fetching the clock or
     /// token. No data of the request itself is sent after `until`.
     ///
-    /// A move needs `until`, because a late request could undo a newer move. `BootTime` keeps
-    /// counting while the host is suspended.
+    /// A move needs `until`, because a late request could undo a newer move.
     async fn call(
         &self,
         method: &Method,
@@ -568,8 +567,7 @@ impl Client {
         let request = Request::builder()
             .method(Method::POST)
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-        // `at` keeps the trusted CA certificates. The path is empty, because `tokens` is the whole
-        // URL.
+        // The path is empty, because `tokens` is the whole URL.
         let response = self
             .https
             .at(tokens.clone())

@@ -14,7 +14,6 @@ const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(14 * 24);
 /// `api.Credential`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Credential {
-    /// State of the key; `validated` for a usable one.
     status: Option<String>,
     /// Expiry time, such as `2026-01-01T00:00:00+01:00`; `None` for never.
     expiration: Option<String>,

@@ -156,7 +156,6 @@ impl OvhClient {
         value: &str,
         zones: &mut Zones,
     ) -> Result<(&'a str, &'a str, Vec<u64>), String> {
-        // The last 403 response, which explains the failure if no zone is found.
         let mut denial = None;
         // A key may have rights for one zone only, so each parent domain is tried instead of
         // listing the zones. The longest one comes first, because a subdomain may be a zone of its

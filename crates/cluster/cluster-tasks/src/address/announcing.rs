@@ -88,7 +88,6 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
                 delivered = failures.is_empty().then_some(wanted);
             }
 
-            // The node's task table shows the time of each task's last successful pass.
             if failures.is_empty() {
                 record_task_progress();
             }
@@ -121,8 +120,8 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
     }
 
     /// Records and logs the result of a delivery. `failures` holds the current error of each
-    /// instance (an *upstream* of the proxy), so that an error is logged only once. The token
-    /// describes this node's choice of address, so it is stored even if an instance has failed.
+    /// instance, so that an error is logged only once. The token describes this node's choice of
+    /// address, so it is stored even if an instance has failed.
     fn record_delivery(
         &self,
         wanted: &Announcement,
@@ -221,8 +220,7 @@ struct AddressObservations<H, R> {
     me: NodeId,
     /// Returns the token under which this node serves an address.
     held: H,
-    /// The result of this node's probe of each address, over the path that clients take. A response
-    /// names the responding node and its token.
+    /// The result of this node's probe of each address, over the path that clients take.
     outside: BTreeMap<FloatingIpName, OutsideView>,
     /// Returns the node to which the provider routes an address.
     routed_to: R,
@@ -261,9 +259,7 @@ fn desired_announcement(
 }
 
 /// Returns the observed location of an address. Ignores a response under a token older than the
-/// committed one, because that owner is about to stop. With `Here`, the site may announce the
-/// address. With `Elsewhere`, the site falls back to another floating IP or to its own address.
-/// `Nowhere` alone changes no announcement.
+/// committed one, because that owner is about to stop.
 fn observed_location(
     state: &State,
     spec: &ClusterSpec,
@@ -345,7 +341,6 @@ fn observed_location(
         {
             ObservedLocation::Elsewhere
         }
-        // A stale token, a missing probe result or silence alone proves no location.
         _ => nowhere,
     }
 }

@@ -81,7 +81,6 @@ struct FloatingIpTask {
     assigned_driver: watch::Sender<AssignedDriver>,
     /// Address settings and driver; `None` while this node must not hold the address.
     driver: Option<ActiveDriver>,
-    /// Makes the lease task release the address and end.
     stop: CancellationToken,
 }
 
@@ -199,8 +198,6 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
 
     /// Starts a driver for an address, and passes it to the lease task, which starts on first use.
     /// A lease task with an earlier driver releases the address before it uses the new driver.
-    /// `deps` gives the driver the means to hold the address on this host and to close its
-    /// connections.
     fn start_driver<P: PeerRpc>(
         &mut self,
         spec: &ClusterSpec,
@@ -220,8 +217,6 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             ..
         } = node_context;
 
-        // The driver notifies `report_soon` when it takes or releases the address. This node then
-        // reports to the leader at once.
         let ip_driver = FloatingIpHandle::start::<M>(
             ip.name.clone(),
             served_ports(ip),
@@ -230,8 +225,6 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             Arc::clone(report_soon),
             supervisor,
         );
-        // Other tasks find the driver in this map, for example to report whether the address is
-        // held.
         all_drivers
             .lock()
             .insert(ip.name.clone(), Arc::clone(&ip_driver));
@@ -252,8 +245,6 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         let is_new_task = !self.tasks.contains_key(&ip.name);
         let task = self.tasks.entry(ip.name.clone()).or_insert_with(|| {
             let assigned_driver = watch::Sender::new(new_driver.clone());
-            // The flag is set when this node stops so that a new process can replace it. The lease
-            // task then shortens its wait for the next owner.
             let is_reloading = Arc::clone(&node_context.is_reloading);
             let identity = LeaseIdentity {
                 ip: ip.name.clone(),
@@ -262,8 +253,6 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 is_reloading,
             };
 
-            // Renewals go to `controller_task` while this node leads, and otherwise through
-            // `peers`. `margins` collects their delays for `twinsite check --timing`.
             let task = LeaseTask::new(
                 identity,
                 raft.clone(),

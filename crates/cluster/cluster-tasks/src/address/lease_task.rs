@@ -33,7 +33,7 @@ const REASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// take the address.
 const RELOAD_REASSIGNMENT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Driver that holds an address on this host. It opens and closes the address's sockets.
+/// Driver that holds an address on this host.
 pub trait FloatingIpDriver: Send + Sync + 'static {
     /// Serves the address under this token, no longer than `until`. Called again for every grant.
     fn hold(&self, token: Token, until: BootTime);
@@ -76,7 +76,6 @@ pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     timing: Timing,
     /// Whether a reload has waited long enough after the leader learnt of its release.
     is_reload_settled: Arc<AtomicBool>,
-    /// Collects the measured delays of renewals for `twinsite check --timing`.
     margins: Margins,
 }
 
@@ -212,7 +211,6 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 is_replacing_driver = false;
             }
 
-            // The node's task table shows the time of each task's last pass.
             record_task_progress();
             // The wait has no timer of its own. The ticks that repeat the release also repeat this
             // check.
@@ -334,7 +332,6 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
 
         drop(M::spawn(async move {
             let token = renewal.token;
-            // The client finds the renewal's send time by this sequence number.
             let seq = renewal.seq;
             let answer = match leader {
                 None => return,

@@ -103,8 +103,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
             let calls = self.call_state(&state);
             let until_next_pass = self.follow_routing(&state, &calls, &mut schedule).await;
 
-            // The node's task table shows the time of each task's last successful pass. A pass
-            // counts only while the provider can be read.
+            // A pass counts only while the provider can be read.
             if self
                 .provider_statuses
                 .of::<M>(&self.ip)
@@ -151,8 +150,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let now = M::boot_now();
         update_schedule(schedule, calls.last_call, &status, now);
 
-        // One node reads for the whole cluster, which saves requests to the provider. Each later
-        // rank waits longer, and reads only if no new view arrives meanwhile.
+        // One node reads for the whole cluster, which saves requests to the provider.
         let view = status.routing.as_ref();
         let read_at = schedule.next_read_at(view, self.rank(state, &status), intervals, now);
         if now < read_at {
@@ -162,7 +160,6 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         let has_result = self
             .poll_routing(calls.last_call, schedule.is_awaited(view))
             .await;
-        // After failed reads, the schedule retries with growing pauses, regardless of rank.
         schedule.record_read(now, has_result);
 
         // `status` and `now` predate the read, so a new pass must work out the sleep.
@@ -182,8 +179,6 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         });
     }
 
-    /// Returns the pauses between reads: `idle` while no change is expected, `awaited` during a
-    /// move, and `after_call` after this node's own call. Each rank of reader adds `stagger`.
     fn intervals(&self) -> PollIntervals {
         let timing = timing(&self.raft);
         let idle = self.api.poll_interval(false);
@@ -371,7 +366,6 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         if let Err(error) = &called {
             tracing::warn!(ip = %self.ip, errand = %call.id, %error, "provider call failed");
         }
-        // While `call_error` is set, this node reports that it cannot move the address.
         self.update_status(|status| {
             status.call_error = called.as_ref().err().map(ToString::to_string);
         });

@@ -45,14 +45,12 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
     }
 
     // The handovers depend on which addresses this node owns, and a move may change that.
-    // `boot_now` reads a monotonic clock.
     let deadline = M::boot_now() + MOVE_TIMEOUT;
     while moving_address(&context.raft.state()).is_some() && M::boot_now() < deadline {
         M::sleep(MOVE_POLL_INTERVAL).await;
     }
 
     let state = context.raft.state();
-    // These are this node and the peers that respond to its pings.
     let reachable = context.reachable_nodes();
     let voters: Vec<_> = context.raft.status().borrow().voters().collect();
     // This node casts no vote until its successor runs, so the others must form a quorum alone.
@@ -108,7 +106,6 @@ impl ClientTraffic {
         me: NodeId,
         others: &[NodeId],
     ) -> Result<(), ReloadRefusal> {
-        // No floating IP exists before the first specification (the cluster's configuration).
         let Some(spec) = &state.spec else {
             return Ok(());
         };
@@ -130,7 +127,6 @@ impl ClientTraffic {
             return Ok(());
         };
 
-        // A host without a relay stores the reason in its place.
         let relay = self.relay.as_ref().map_err(|why| not_kept(first, why))?;
 
         // All handovers begin before the first wait, so that they run concurrently.

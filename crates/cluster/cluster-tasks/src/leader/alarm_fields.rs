@@ -14,10 +14,8 @@ pub(crate) struct AlarmFields<'a> {
 }
 
 impl<'a> AlarmFields<'a> {
-    /// Returns the address, node and details of an alarm. The caller logs the alarm's name.
     pub(crate) fn of(alarm: &'a Alarm) -> Self {
         match alarm {
-            // A Raft voter has stopped reporting, or the quorum would survive no further failure.
             Alarm::RedundancyLost { missing, tolerated } => {
                 let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
                 let detail = Some(format!("further failures tolerated: {tolerated}"));
@@ -27,41 +25,30 @@ impl<'a> AlarmFields<'a> {
                     ..Self::default()
                 }
             }
-            // No other node could take the address, or the hosting provider does not route the
-            // address to its owner.
             Alarm::NoStandby { ip } | Alarm::FailoverPending { ip } => Self::about(ip),
             Alarm::NotServed { ip, obstacle } => Self {
                 detail: Some(cause(obstacle)),
                 ..Self::about(ip)
             },
-            // The breaker opens after too many automatic failovers, and closes at `until`.
             Alarm::BreakerOpen { until } => Self::detail(format!("until {until}")),
-            // No external probe has confirmed the move `operation`.
             Alarm::NotVerified { ip, operation } => Self {
                 detail: Some(format!("operation {operation}")),
                 ..Self::about(ip)
             },
             Alarm::Drift { ip, what } => Self::drift(ip, what),
-            // `hardware` is the MAC address of a host outside the cluster.
             Alarm::AddressConflict { ip, hardware } => Self {
                 detail: Some(format!("conflicting host {hardware} also responds")),
                 ..Self::about(ip)
             },
-            // The node may own the address, but could not serve it now.
             Alarm::NodeUnable { ip, node, why } => Self {
                 detail: Some(why.clone()),
                 ..Self::about(ip).at(*node)
             },
-            // In order: a fault such as a wrong clock, many failed client requests, a failed
-            // command of the node's `[program]`, and a faulty Redis server. `why` describes the
-            // fault, so its kind is left out.
             Alarm::NodeDegraded { node, why, .. }
             | Alarm::RequestsFail { node, why }
             | Alarm::ProgramFails { node, why }
             | Alarm::RedisImpaired { node, why } => Self::detail(why.clone()).at(*node),
-            // The node has credentials for the hosting provider, but could not move the address.
             Alarm::ProviderUnable { ip, node } => Self::about(ip).at(*node),
-            // Audio and video sent to the address miss these upstreams, or reach the wrong ones.
             Alarm::MediaLost { ip, upstreams } => {
                 let upstreams: Vec<_> = upstreams.iter().map(ToString::to_string).collect();
                 Self {
@@ -69,34 +56,26 @@ impl<'a> AlarmFields<'a> {
                     ..Self::about(ip)
                 }
             }
-            // An entrance is one of two addresses of the same service. The second one refuses its
-            // clients, so that they take the first.
             Alarm::EntranceClosed { ip, why, .. } => Self {
                 detail: Some(why.clone()),
                 ..Self::about(ip)
             },
-            // In these two alarms, the proxy's route or the site has no healthy upstream.
             Alarm::RouteDown { route } | Alarm::TcpRouteDown { route } => {
                 Self::detail(format!("route {route}"))
             }
             Alarm::SiteUnhealthy { site } => Self::detail(format!("site {site}")),
-            // None of the Redis servers that the cluster manages is usable.
             Alarm::RedisMissing => Self::default(),
-            // The primary Redis on `node` has no replica.
             Alarm::RedisAlone { node } => Self::default().at(*node),
-            // Orders of a server certificate keep failing, or its renewal is overdue.
             Alarm::CertificateNotRenewed { hosts, expires } => Self::detail(match expires {
                 Some(expires) => format!("certificate {hosts} expires at {expires}"),
                 None => format!("there is no certificate for {hosts}"),
             }),
-            // Certificates are due for renewal. `day` is the earliest expiry among them.
             Alarm::CertificateEnds { day } => {
                 Self::detail(format!("the first certificate expires on {day}"))
             }
         }
     }
 
-    /// Describes a drift: an inconsistency between the committed owner and the observations.
     fn drift(ip: &'a FloatingIpName, what: &Drift) -> Self {
         let (node, detail) = match what {
             Drift::OwnerDoesNotHold { owner } => {

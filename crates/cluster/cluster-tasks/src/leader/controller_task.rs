@@ -61,8 +61,8 @@ pub struct ControllerHandle {
 pub struct ControllerBusy;
 
 impl ControllerHandle {
-    /// Starts the controller task, and returns the handle through which other tasks reach it. The
-    /// task runs on leaders and followers alike, until `stop` is cancelled or the consensus stops.
+    /// Starts the controller task. The task runs on leaders and followers alike, until `stop` is
+    /// cancelled or the consensus stops.
     pub fn start<M: NodeRuntime, P: PeerRpc>(
         me: NodeId,
         raft: Consensus<M>,
@@ -79,8 +79,7 @@ impl ControllerHandle {
         };
 
         let (notices, _) = broadcast::channel(NOTICES_MAX);
-        // This channel has the leader's *findings*: the alarm counts, and the addresses that
-        // external probes fail to reach.
+        // This channel has the alarm counts, and the addresses that external probes fail to reach.
         let health = watch::Sender::default();
         let driver = ControllerTask {
             health: health.clone(),
@@ -244,7 +243,6 @@ struct ControllerTask<M: NodeRuntime, P> {
     health: watch::Sender<HealthDigest>,
     raft: Consensus<M>,
     peers: P,
-    /// Watches the tasks that run proposals and quorum rounds.
     supervisor: Supervisor,
     /// Reply channels of the renewals that the controller has not answered yet.
     renewals: BTreeMap<CallId, oneshot::Sender<RenewalAnswer>>,
@@ -258,7 +256,6 @@ struct ControllerTask<M: NodeRuntime, P> {
     calls: u64,
     /// The term in which this node believes it is the leader.
     term: Option<u64>,
-    /// One tracing span for each floating IP that is moving to a new owner.
     move_spans: MoveSpans,
 }
 
@@ -274,12 +271,11 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         mut result_inbox: mpsc::Receiver<Input>,
         stop: CancellationToken,
     ) {
-        // `status` follows Raft's leader and members. `changes` follows the replicated state.
         let mut status = self.raft.status();
         let (_, mut changes) = self.raft.subscribe();
 
-        // `Applied` makes the controller read the replicated state. From that state, the controller
-        // begins to estimate the cluster's time, which is the wall clock without its jumps.
+        // The controller reads the replicated state, from which it begins to estimate the cluster's
+        // time.
         self.step(Input::Applied, &results);
 
         // A new receiver treats the current value as seen, and this node may already be the leader.
@@ -287,7 +283,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
 
         loop {
             let now = M::boot_now();
-            // This is the controller's next deadline on the monotonic clock. A follower has none.
+            // A follower has no deadline.
             let wake = self.controller.next_wake(now, &self.raft.state());
             let sleep = async {
                 match wake {
@@ -337,7 +333,6 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             }
 
             self.process_inputs(&results);
-            // The supervisor's table of tasks shows the time since each task's last pass.
             record_task_progress();
         }
     }

@@ -35,7 +35,6 @@ impl MoveSpans {
                 )
             });
 
-            // `current` is the first step that has begun and not ended, if any.
             if let Some(step) = operation.current().filter(|step| Some(*step) != logged) {
                 tracing::debug!(parent: &span, step = step.as_str(), "move step started");
             }

@@ -38,19 +38,16 @@ fn decisions(kind: &'static str) -> metrics::Counter {
     metrics::counter!("twinsite_decisions_total", "kind" => kind)
 }
 
-/// Logs a notice, which is the controller's message about a decision or an alarm. Only decided
-/// moves and near failovers are also counted in metrics.
+/// Logs a notice. Only decided moves and near failovers are also counted in metrics.
 pub(crate) fn log(notice: &Notice) {
     match notice {
         Notice::Decided(decision) => {
-            // `title` is the kind's name, but `handover` for a failover after a graceful stop.
             decisions(decision.kind.title(decision.reason)).increment(1);
             tracing::warn!(
                 ip = %decision.ip, kind = decision.kind.as_str(), reason = decision.reason.as_str(),
                 target = %decision.target, evidence = %evidence(decision), "moving a floating IP"
             );
         }
-        // The operator's `observe_only` policy has suppressed an automatic move.
         Notice::WouldHave(decision) => tracing::warn!(
             ip = %decision.ip,
             kind = decision.kind.as_str(),
@@ -65,17 +62,12 @@ pub(crate) fn log(notice: &Notice) {
             rules,
             unfit,
         } => {
-            // Safety rules guard a move, and require for example that the target is ready. `rules`
-            // has their results for the best possible target, if any. `unfit` has one line for each
-            // node that cannot take the address.
             let rules: Vec<_> = rules.iter().map(|rule| rule.detail.as_str()).collect();
             tracing::error!(
                 %ip, reason = reason.as_str(), rules = %rules.join("; "), unfit = %unfit.join("; "),
                 "a floating IP needs to move, but the move is blocked"
             );
         }
-        // This is a near failover: the owner was silent for more than half of `lease`. After the
-        // whole of `lease`, the owner would have been replaced. `token` identifies its ownership.
         Notice::NearlyMoved {
             ip,
             owner,

@@ -83,7 +83,7 @@ pub async fn transfer_leadership<M: NodeRuntime>(
     });
 
     // `TooSlow` means that the voter responds, but others would start an election before it takes
-    // over. Any other error rules the voter out.
+    // over.
     let mut first_too_slow = None;
     for successor in successors {
         match raft.transfer_leadership(successor).await {

@@ -82,10 +82,9 @@ impl ExternalProber {
         spec: &ClusterSpec,
         is_pointless: impl Fn(&FloatingIpSpec) -> bool,
     ) {
-        // The pace depends on the cluster's timing, and on the number and kind of its addresses.
         let pace = ProbePace::of(spec);
         let config = |ip: &FloatingIpSpec| {
-            // The main port is the first one without TLS. An address without one is not probed.
+            // An address without a port for plain HTTP is not probed.
             let address = SocketAddr::new(ip.address, ip.probe_port()?);
             // The node's `dial` setting translates destinations, for networks that rewrite
             // addresses. A translation may cover only the main port, so the other ports are then
@@ -255,8 +254,6 @@ impl AddressProbe {
 
             // The probes of all answering addresses take turns, `gap` apart, because a burst would
             // compete with a takeover. A silent address skips that queue, to keep its faster pace.
-            // `gap` and `move_delay` are zero with a single address, or if any address moves
-            // through a provider's API.
             if !silent && !pace.gap.is_zero() {
                 wait_for_slot::<M>(&self.slots, pace.gap).await;
             }

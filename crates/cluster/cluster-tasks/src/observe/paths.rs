@@ -138,7 +138,6 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             let Some(this) = measured.await else { return };
 
             self = this;
-            // Shows in the node's table of tasks that this task has completed a pass.
             record_task_progress();
             let pause = if self.observers.is_empty() {
                 SURVEY_INTERVAL
@@ -263,7 +262,6 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             )
         };
 
-        // Only peers that answered their last ping are probed at their own addresses.
         let running_peers = self.context.peers_heard.lock().clone();
         let hosts = running_peers.into_iter().map(public_addresses).collect();
         let former_observers = std::mem::take(&mut self.observers);
@@ -348,8 +346,6 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let mut target_fault = None;
 
         for (ip, kernel_evidence) in ips.iter().zip(self.network.client_paths(&ips)) {
-            // `probed` is this node's probe of the configured target, if it runs one. `target`
-            // pairs the target's address with the result of that probe.
             let probed = self.observers[&ip.name].targets.probe_target;
             let target = ip
                 .probe_target
@@ -373,8 +369,6 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             self.own.insert(ip.name.clone(), path);
         }
 
-        // The node reports the first target that keeps failing, and the leader raises an alarm for
-        // the operator. `None` clears that fault.
         self.context
             .faults
             .set(FaultKind::ProbeTarget, target_fault);

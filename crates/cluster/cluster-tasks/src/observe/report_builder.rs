@@ -42,7 +42,6 @@ pub trait HostObservations: Send + 'static {
 /// The present facts about a host.
 pub struct HostFacts {
     pub version: &'static str,
-    /// The newest version of the cluster's stored data that this program can read.
     pub format_max: Format,
     /// Whether any upstream has been probed.
     pub has_votes: bool,
@@ -59,7 +58,6 @@ pub struct HostFacts {
     pub certificate: Option<CertificateView>,
 }
 
-/// The load of a proxy, which is reported as a [`LoadView`].
 #[derive(Debug, Default)]
 pub struct ProxyFacts {
     /// Rooms with participants through this node.
@@ -128,8 +126,6 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
     /// caller adds the votes on the upstreams' health.
     ///
     /// `seq` numbers the reports of this process, so that the leader can ignore an overtaken one.
-    /// `with_rooms` asks for the list of rooms in use, which is long and goes only into some
-    /// reports.
     fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
         let context = &self.context;
         let facts = self.host.facts(state);
@@ -155,7 +151,6 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             rooms_in_use.extend(proxy.rooms.into_iter().take(REPORT_ROOMS_MAX));
         }
 
-        // These are the peers that answered their last ping.
         let peers_heard = context.peers_heard.lock().clone();
         let is_busy = self.paths.borrow().is_busy;
 
@@ -164,7 +159,6 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             version: facts.version.to_owned(),
             applied: state.revision,
             not_ready,
-            // A draining node must get no address, for example because it is stopping.
             draining: context.is_draining(),
             store: self.store(),
             peers_heard,
@@ -186,7 +180,6 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
                 is_full: proxy.is_full,
                 is_busy,
             },
-            // Other tasks record these problems of the host, such as a failing disk.
             faults: context.faults.all(),
             routes: Box::new(context.faults.routes()),
             redis: facts.redis,
@@ -290,7 +283,6 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         ))
     }
 
-    /// Returns whether this node reaches the session store, which holds the pins.
     fn store(&self) -> StoreView {
         let status = *self.sessions.store_status().borrow();
         match status {
@@ -306,15 +298,8 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         }
     }
 
-    /// Returns a view of each address that has a local driver or any observation. The observations
-    /// come from the driver, the provider's API, the path monitor and the probes from outside. Also
-    /// sets the gauge `twinsite_provider_able`: whether this node could move the address through
-    /// the hosting provider's API.
-    ///
-    /// A view has four kinds of reachability data. `outside` names the node that answers a probe of
-    /// the address. `observer` has the probe results for each port, and for the possible owners'
-    /// hosts. `path` is this node's own way to the clients. `media` tells which meeting instances
-    /// receive media that is sent to the address.
+    /// Returns a view of each address that has a local driver or any observation. Also sets the
+    /// gauge `twinsite_provider_able`.
     fn floating_ips(
         &self,
         spec: &ClusterSpec,
@@ -341,11 +326,8 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
             if let Some(driver) = &driver {
                 let seen = driver.observe();
                 let clients = self.host.clients(ip);
-                // The token, or number of the ownership, under which this node serves the address.
                 view.held = seen.attached;
-                // A host outside the cluster that also answers for the address.
                 view.foreign_host = seen.foreign_host;
-                // The token whose running traffic has finished before a planned move.
                 view.drained = driver.drained();
                 view.last_clients = clients.connected;
                 view.last_routed_clients = clients.connected_routed;
@@ -361,9 +343,6 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
                 let is_able = u8::from(provider == ProviderView::Able);
                 metrics::gauge!("twinsite_provider_able", "floating_ip" => ip.name.to_string())
                     .set(is_able);
-                // `routing` is where the provider last routed the address, as far as this node
-                // knows. `call` is the outcome of this process's last finished call to the
-                // provider.
                 view.routing = status.routing;
                 view.call = status.call;
                 view.provider = Some(provider);

@@ -43,7 +43,6 @@ pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, m
         match adopt(&raft, &margins, timing) {
             Ok(()) => {
                 tracing::info!(heartbeat = ?timing.heartbeat, "the election timings change");
-                // Shows in the node's table of tasks that this task has completed a pass.
                 record_task_progress();
             }
             // A refused timing is retried, but logged only once.

@@ -18,9 +18,7 @@ use twinsite_model::{NodeId, State};
 const EDGES_IN_TURN: usize = 4;
 
 /// Pings the other nodes periodically, so that each node knows which peers it could reach as
-/// leader, and how distant the voters are. `heard` receives the peers that answered their last
-/// ping. `margins` receives the voters' round trips, which show whether the configured timings are
-/// long enough for this network.
+/// leader, and how distant the voters are.
 pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
     raft: Consensus<M>,
     peers: P,
@@ -63,7 +61,6 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
             }));
         }
 
-        // Shows in the node's table of tasks that this task has completed a pass.
         record_task_progress();
         tokio::select! {
             biased;

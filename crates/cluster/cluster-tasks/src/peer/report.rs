@@ -151,7 +151,6 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let mut next_votes_at = BootTime::default();
 
-        // True, except under the test bug that sends each vote only once.
         let resends = DisabledRule::OpinionsToldOnce.hook(true, false);
 
         loop {
@@ -169,7 +168,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             tracker.acknowledged(acknowledged.load(Ordering::Relaxed));
 
             // A new leader, term or generation starts without votes, so the tracker sends all
-            // again. The generation grows with each forced recovery of the cluster.
+            // again.
             if resends && let Some(leader) = leader {
                 tracker.set_recipient(Recipient {
                     leader,
@@ -199,7 +198,6 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 next_votes_at = now + pause_after_votes(&report, tracker.count(), interval);
             }
 
-            // The test bug treats sent votes as acknowledged.
             if DisabledRule::OpinionsToldOnce.is_seeded() {
                 tracker.acknowledged(newest_sent_change);
             }
@@ -218,7 +216,6 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             // Session placement must learn when the last known quorum has become too old. No event
             // marks that moment, so this loop also serves as its timer.
             self.quorum.refresh(&self.raft, &timing);
-            // Shows in the node's table of tasks that this task has completed a pass.
             record_task_progress();
 
             // A change brings the next report forward, and a new leader gets one at once.

@@ -79,7 +79,6 @@ impl Drains {
             let Some((operation, token)) = due_drain(state, &ip.name, me) else {
                 continue;
             };
-            // A node has drivers only for the addresses that it may own.
             let Some(ip_driver) = context.ip_driver.of(&ip.name) else {
                 continue;
             };
@@ -106,7 +105,6 @@ impl Drains {
                 report_soon,
                 stop,
             );
-            // The task runs detached. A transient task may finish, but its panic stops the node.
             drop(M::spawn(
                 context
                     .supervisor

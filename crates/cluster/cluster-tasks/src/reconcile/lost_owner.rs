@@ -14,7 +14,6 @@ pub struct StaleConnections {
     /// Addresses of all upstreams, except those given by host name. The abort affects only the
     /// sockets on this host.
     pub servers: Vec<SocketAddr>,
-    /// IP addresses of the lost node.
     pub clients: Vec<IpAddr>,
 }
 
@@ -54,8 +53,7 @@ pub(super) fn stale_connections(
                 .any(|node| node.id != lost.id && node.peer.ip() == *host)
     };
     // The lost node's proxy was the client of these connections, and the upstreams are their
-    // servers. The node's known addresses are `http`, where it proxies, and `peer`, where other
-    // nodes reach it.
+    // servers.
     let clients = lost
         .http
         .iter()

@@ -78,7 +78,6 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
                 // The specification gives this node no server, so it reports none.
                 self.status.clear_server();
             }
-            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
 
             // In a planned switch, primary and replica swap roles once the old primary is fenced,

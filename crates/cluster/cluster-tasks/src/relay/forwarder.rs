@@ -323,12 +323,10 @@ impl Forwarder {
         if changes.is_empty() {
             return Ok(());
         }
-        // A removed link has no list to change.
         let Some(link) = self.links.get_mut(&id) else {
             return Ok(());
         };
 
-        // These are the connections whose diversion in the kernel may have to change.
         let mut touched = Vec::new();
         for (flow, change) in changes {
             // No real connection mixes IPv4 and IPv6, so the message is invalid.

@@ -434,7 +434,6 @@ fn move_to_prepare<'a>(
     }
 
     // A provider takes its time, so a node that has missed the drain can still hand over.
-    // `assignment` is the move that gave the address its present owner.
     if ip.provider.is_routed() && arrivals.of(&ip.name) == Arrival::Pending {
         return assignment(state, &ip.name);
     }

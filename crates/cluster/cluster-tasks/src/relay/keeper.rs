@@ -245,7 +245,6 @@ impl Keeper {
 
     /// Tells all forwarders to divert the packets of these connections to this keeper. Returns the
     /// version of the list that the forwarders must confirm before the sockets use the relay.
-    /// `is_routed` says whether a provider routes the address.
     pub(super) fn list(
         &mut self,
         address: IpAddr,
@@ -439,7 +438,6 @@ impl Keeper {
         // Timeouts come first, because this process may have been frozen. The owner has then reset
         // the clients, and an old message must not revive their connections.
         self.abort_unserved(now, timeout);
-        // A message from a removed link has no effect.
         let Some(link) = self.links.get_mut(&id) else {
             return Vec::new();
         };
@@ -463,8 +461,6 @@ impl Keeper {
             path.follow_claim(*address, id, link, is_claim_new, now);
         }
 
-        // `delivers` has the sender's findings on whether packets pass a host. The owner's host is
-        // the forwarder's own.
         let owner_drops_packets = message.delivers.get(&RelayEnd::Owner) == Some(&false);
         if owner_drops_packets {
             self.abort_served_by(id);

@@ -257,7 +257,6 @@ impl Outbox {
         // Unused credit is not saved, or a later download would flood the line. A debt remains if
         // the last packet was larger than the credit.
         *large_credit = (*large_credit).min(0);
-        // Records when these packets leave, so that the window can time their acknowledgement.
         window.end_message(now);
 
         if queue.has_small() || queue.has_large() {

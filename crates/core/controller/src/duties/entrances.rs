@@ -61,7 +61,6 @@ impl EntranceJudge {
         ip: &FloatingIpSpec,
         before: Option<History>,
     ) -> Option<Command> {
-        // Only a second entrance names a first one in the specification.
         let first = view.spec.first_entrance(ip)?;
         let closure = view.state.closure(&ip.name);
         let open = |why| Command::OpenEntrance {

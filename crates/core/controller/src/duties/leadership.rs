@@ -127,8 +127,6 @@ impl TransferPlanner {
 
         // A failed transfer leaves the cluster leaderless for up to two elections, which must fit
         // into a lease. Otherwise the owners could not renew in time, and would stop serving.
-        // `renew` is the interval between renewals, and `slack` allows for delays in stopping an
-        // owner.
         let leaderless_max = 2 * timing.election_max + timing.renew + timing.slack;
         if leaderless_max >= timing.lease {
             return TransferDecision::Stay { check_at: None };
@@ -166,7 +164,6 @@ impl TransferPlanner {
         me: NodeId,
         fault: Option<(FaultKind, &str)>,
     ) -> TransferDecision {
-        // A leader that the specification does not list has no site, and so no cost to compare.
         let Some(own_node) = view.node(me) else {
             return TransferDecision::Stay { check_at: None };
         };

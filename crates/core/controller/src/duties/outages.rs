@@ -125,7 +125,6 @@ impl OutageMeter {
             }
 
             let outage = meter.measure(view, ip);
-            // The format is the version of the cluster's stored data. Older ones have no outages.
             let can_be_stored = view.state.format >= Format::EXCLUSIONS;
             if can_be_stored {
                 self.unrecorded.extend(outage);
@@ -205,11 +204,9 @@ impl RunningOutage {
                 began,
                 ended: None,
                 is_lower_bound: false,
-                // `Vacant` means that no running node has the address. `None` names no last holder.
                 cause: cause(view, ip, &Failure::Vacant(None)),
             },
             has_failover: !operation.is_planned(),
-            // This leader has not seen the address served before the move.
             is_gap_of_move: false,
             is_recorded: false,
         })

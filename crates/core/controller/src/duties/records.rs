@@ -57,7 +57,6 @@ fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)>
         })
     };
     let differing = report.announced.iter().filter(differs);
-    // `upstream_site` knows only the upstreams of the specification.
     let specified = differing.filter(|seen| view.index.upstream_site(&seen.upstream).is_some());
     let mut agreed: BTreeMap<_, _> = specified.map(|seen| (&seen.upstream, seen)).collect();
     if agreed.is_empty() {

@@ -44,8 +44,7 @@ impl TrialJudge {
             });
         }
 
-        // Missing reports would look like failures. The view is settled once every live node has
-        // had time to report since the election.
+        // Missing reports would look like failures.
         if !view.settled() || !alarms::hears_majority(view, me) {
             self.failing = None;
             return None;

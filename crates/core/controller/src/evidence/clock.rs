@@ -155,7 +155,6 @@ impl Controller {
         state: &State,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        // Only the leader has a term, with the nodes' reports and its pending proposals.
         let Some(leader_term) = &self.leader_term else {
             return;
         };
@@ -185,7 +184,6 @@ impl Controller {
             after: state.clock_corrections,
             to,
         };
-        // Nothing is proposed while an earlier proposal about the clock is pending or backing off.
         let is_proposed = self.propose_own(now, time, &Subject::Clock, vec![command], effects);
         if is_proposed {
             self.clock.is_correcting = true;

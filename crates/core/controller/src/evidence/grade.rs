@@ -182,8 +182,7 @@ fn failing_probes(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<
 }
 
 /// Judges a host's own facts about carrier, route, gateway and probe target. Returns `None` if
-/// nothing counts against the node. `LostRoute` means that the host had a route, and `NoRoute` that
-/// it has had none since the node started.
+/// nothing counts against the node.
 fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
     use PathFault::{GatewaySilent, LostRoute, NoCarrier, NoRoute, TargetSilent};
 

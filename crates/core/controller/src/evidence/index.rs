@@ -152,7 +152,6 @@ impl Index {
             .map(|upstream| round(&spec.health.with_timings(&upstream.health)))
             .fold(round(&spec.health), Duration::max);
 
-        // Each specified site gets counters, even without upstreams. No other site is counted.
         self.health = spec
             .sites
             .iter()

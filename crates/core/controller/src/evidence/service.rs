@@ -48,8 +48,6 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
         return Service::Down(Failure::Vacant(None));
     };
 
-    // A revoked owner gets no further lease. An owner is also gone after a release, after a
-    // restart, or when its lease has ended.
     let is_gone = owner.revoked || owner_state::of(view, ip, owner).is_gone();
     let receiver = provider_calls::receiver(view, ip).unwrap_or(owner.node);
     if ip.provider.is_routed() && (is_gone || receiver != owner.node) {
@@ -96,8 +94,6 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
         return Service::Unknown;
     }
 
-    // `responds` reads each observer's one result for the whole address. `is_reached` also accepts
-    // a single working port, or recent traffic of clients.
     let is_unreached = responds(view, ip) == Some(false) && !Outside::of(view, ip).is_reached();
     if is_unreached {
         return Service::Unknown;

@@ -65,7 +65,6 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         alarms.insert(Alarm::BreakerOpen { until });
     }
 
-    // `all_bad` means that the site has upstreams, and all of them are unhealthy.
     for site in view
         .spec
         .sites
@@ -81,8 +80,6 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     alarms.extend(redis::alarms(view));
     alarms.extend(lesser_faults(view).chain(probe_warnings(view)));
 
-    // Counts the meeting servers that announce another media address than the expected one, and
-    // those whose announced text is no valid address.
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
     for ip in &view.spec.floating_ips {
         add_address_conditions(view, ip, misannounced, &mut alarms);
@@ -134,8 +131,7 @@ fn add_address_conditions(
 
     let is_moving = view.operation(&ip.name).is_some();
 
-    // A fixed address is a host's own and never moves, so it needs no standby. `unfit` returns the
-    // reason why a node should not take the address now.
+    // A fixed address is a host's own and never moves, so it needs no standby.
     let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
     if !ip.is_fixed() && others.all(|node| rules::unfit(view, ip, node).is_some()) {
         alarms.insert(Alarm::NoStandby {
@@ -149,7 +145,6 @@ fn add_address_conditions(
         obstacle,
     }));
 
-    // A foreign host is a machine outside the cluster that also answers for the address.
     let seen = view
         .spec
         .nodes
@@ -161,13 +156,11 @@ fn add_address_conditions(
         hardware,
     }));
 
-    // These nodes have credentials for the provider, but could not move the address.
     let unable = provider_calls::unable(view, &ip.name);
     alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable {
         ip: ip.name.clone(),
         node,
     }));
-    // These candidates have a fault of their own, such as a broken path to the clients.
     alarms.extend(
         view.spec
             .candidates(ip)
@@ -394,17 +387,13 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
     if view.operation(&ip.name).is_some() || view.spec.policy.observe_only {
         return None;
     }
-    // `decide` changes nothing. `Blocked` means that a move is needed, but not possible.
     let PlacementDecision::Blocked(blocked) = placement::decide(view, ip) else {
         return None;
     };
-    // `unserved` is set if the move is needed because the address is unserved, or soon will be.
     if !blocked.cause.unserved {
         return None;
     }
 
-    // Each safety rule names a precondition of the move. `NotPaused` fails while automatic moves
-    // are paused.
     let forbids = |rule| {
         blocked
             .rules
@@ -472,7 +461,6 @@ fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::Op
 /// the announcements. The caller must skip a moving address, for which differences are normal.
 /// `misannounced` counts the meeting servers with a wrong media address in the whole cluster.
 fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift> {
-    // Without an owner, the observations have nothing to differ from.
     let Some(owner) = view.owner(&ip.name) else {
         return Vec::new();
     };
@@ -494,8 +482,6 @@ fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift>
             });
         }
 
-        // `outside` is the reporting node's probe of the address. The response names the node that
-        // has answered, and its token.
         if let Some(OutsideView::Answered { node, token }) =
             seen.and_then(|seen| seen.outside.as_ref())
             && (*node, *token) != (owner.node, owner.token)

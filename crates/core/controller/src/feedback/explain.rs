@@ -99,9 +99,6 @@ fn moving(view: &View<'_>, ip: &FloatingIpSpec) -> Option<MoveExplanation> {
 
 /// Returns the reasons why the address is not being moved. Only the leader decides on moves, so
 /// only the leader knows the reasons.
-///
-/// A *proposal* is a command that awaits its commit to the replicated log. `Subject::Journal`
-/// covers the commands of an address's moves. While one is pending, the leader decides nothing new.
 fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     if !leads {
         return vec![NoMoveReason::NotLeader];
@@ -116,7 +113,6 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
 
     match placement::decide(view, ip) {
         PlacementDecision::Stay { .. } => reasons_to_stay(view, ip),
-        // A move is needed, but the leader first waits, for example for the owner's restart.
         PlacementDecision::Wait { reason, until } => vec![NoMoveReason::Waiting {
             reason,
             remaining: until.since(view.now),
@@ -124,7 +120,6 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
         PlacementDecision::Move(_) if view.spec.policy.observe_only => {
             vec![NoMoveReason::ObserveOnly]
         }
-        // Nothing forbids the move, and only its proposal is still to come.
         PlacementDecision::Move(_) => vec![NoMoveReason::Proposing],
         PlacementDecision::Blocked(blocked) => {
             let BlockedMove {
@@ -133,9 +128,6 @@ fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoM
                 unfit,
             } = *blocked;
 
-            // `rules` has the results for the best candidate, and is empty if there is none.
-            // `cause` is why the move is needed, and `unfit` has the reasons against the skipped
-            // nodes.
             vec![if rules.is_empty() {
                 NoMoveReason::NoCandidate {
                     reason: cause.reason,
@@ -164,7 +156,6 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     let mut reasons: Vec<_> = pending.into_iter().collect();
 
     // A fault for which a better candidate exists moves the address after a delay.
-    // `difference::current` lists the faults that can do so, including an unhealthy site.
     let owner_faults = difference::current(view, ip);
     let fault_with_better_candidate = owner_faults
         .into_iter()
@@ -172,8 +163,6 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
         .map(|found| found.finding);
 
     // An operator expects a move from a site without a healthy upstream, so say why none is coming.
-    // `reason_to_stay` names a Redis outage, which affects all sites, or clients whose connections
-    // a move would break.
     if fault_with_better_candidate.is_none()
         && view
             .site_of(owner.node)
@@ -183,7 +172,6 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
             .push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
     }
 
-    // A fault that moves nothing is still shown.
     let has_better = fault_with_better_candidate.is_some();
     let fault = fault_with_better_candidate.or_else(|| grade::fault(view, ip, owner.node));
     reasons.extend(fault.map(|fault| NoMoveReason::OwnerBroken {
@@ -197,7 +185,7 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
         .last_grant(&ip.name, owner.token);
 
     // An owner that has missed several renewals may be lost, but keeps the address until its lease
-    // has ended. From `silent_at` on, the leader counts the owner as gone.
+    // has ended.
     let renews = last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew);
     if !renews {
         let remaining = view
@@ -220,9 +208,8 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
         return Forecast::Unknown;
     }
 
-    // Rank and check the nodes as the automatic failover from a silent owner would. Among equally
-    // able nodes, those at the site `near` come first. For an `unserved` address, the rules that
-    // are only precautions forbid nothing.
+    // Rank and check the nodes as the automatic failover from a silent owner would. For an unserved
+    // address, the rules that are only precautions forbid nothing.
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
     let ranked = placement::ranked(
@@ -268,7 +255,6 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
             continue;
         }
 
-        // An automatic failover overrides no safety rule, so the list is empty.
         let candidate = placement::candidate(view, ip, node, OperationKind::Failover, urgency, &[]);
         match candidate {
             Some(candidate) if candidate.passes() && can_move => {
@@ -398,7 +384,6 @@ fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation>
         let unfit = rules::unfit(view, ip, node);
         let own_rank = unfit.is_none().then_some(rank);
         rank += u32::from(unfit.is_none());
-        // `since` is the time at which the node got this grade.
         let (grade, since) = grade::of(view, ip, node.id);
         // The worst finding comes first.
         let grade_cause = grade::findings(view, ip, node.id)

@@ -86,7 +86,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         .filter_map(|node| Some((node.id, view.contact(node.id).heard()?.load)));
 
     // The plan promises to keep connections only if the relay has failed at neither end of the
-    // move. `FaultKind::Relay` means that the packets of kept connections did not pass a host.
+    // move.
     let tries_to_keep =
         keeps_connections(choice.kind, manual_moves::reason(request)) && can_keep(view, ip, target);
     let has_failed = |node: &NodeId| {
@@ -111,7 +111,6 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
             Some(load) if tries_to_keep => load.stranded_tunnels,
             _ => 0,
         },
-        // These nodes still carry connections from before an earlier move or a reload.
         keepers: loads
             .map(|(node, load)| (node, load.carried))
             .filter(|(_, count)| *count > 0)
@@ -213,8 +212,7 @@ fn fence(
     let responds =
         !owner_state::of(view, ip, owner).is_gone() && view.contact(owner.node).is_heard();
     if responds {
-        // A move without a drain revokes the right to renew at its start. `slack` is the allowance
-        // for delays on the owner's host.
+        // A move without a drain revokes the right to renew at its start.
         let what = if kind.drains() {
             "releases"
         } else {
@@ -266,7 +264,6 @@ fn steps(
             .and_then(|owner| view.contact(owner.node).heard());
         let mut what =
             "the owner hands its connections to the relay, or finishes their requests".to_owned();
-        // Another program on the owner's host uses the address too.
         if owner.is_some_and(|report| report.load.has_program) {
             what += "; the traffic of its local program is not kept";
         }
@@ -285,8 +282,6 @@ fn steps(
         observe,
     ));
 
-    // A meeting instance is a server behind the proxy. It announces to its clients where to send
-    // their media, and that address can depend on the owner's site.
     if view.spec.media.enabled {
         steps.push(step(
             Step::Announce,

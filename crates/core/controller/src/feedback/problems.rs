@@ -158,8 +158,6 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
             Cause::Withdrawn(nodes.clone())
         }
         Symptom::Missing(nodes) => {
-            // `tolerated` is the number of further voters that may fail. The cause omits that
-            // number if no voter is missing.
             let count = VoterCount::of(view, me);
             Cause::Missing {
                 nodes: nodes.clone(),
@@ -278,9 +276,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                     .node_fault()
                     .is_some_and(|(_, why)| NodeFaultSubject::of(why).is_certificate())
         }
-        // This cause covers the unhealthy upstreams of all sites, so the filter accepts every site.
         Cause::Upstreams { .. } => upstreams::explain(view, symptom, |_| true),
-        // No server of the Redis that the cluster manages is usable.
         Cause::Alarm(Alarm::RedisMissing) => {
             // An upstream whose health page needs the session store fails with Redis. All upstreams
             // share that store, so Redis is blamed only if none is healthy.
@@ -428,16 +424,13 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
                 obstacle: Obstacle::NoCandidate,
             },
         ) => has_candidate(view, ip, lost),
-        // The primary Redis has no replica.
         Symptom::Alarm(Alarm::RedisAlone { .. }) => lost.iter().any(has_redis),
-        // No Redis is usable.
         Symptom::Alarm(Alarm::RedisMissing) => view
             .state
             .redis
             .primary
             .as_ref()
             .is_some_and(|it| lost.contains(&it.node)),
-        // No running node has the address, and `node` had it last.
         Symptom::Down(_, Failure::Vacant(Some(node))) if lost.contains(node) => true,
         _ => {
             symptom.unreached().is_some_and(gets_packets)
@@ -555,7 +548,7 @@ fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> 
         Cause::Paused => Some(Repair::Resume),
         Cause::Alarm(Alarm::BreakerOpen { .. }) => Some(Repair::ResetBreaker),
         _ => {
-            // The leader would refuse a failover while a move (`operation`) is running.
+            // The leader would refuse a failover while a move is running.
             let ip = view
                 .ip(unserved?)
                 .filter(|ip| view.operation(&ip.name).is_none())?;

@@ -184,8 +184,7 @@ impl Cause {
                     pause.until.to_minute()
                 )
             }),
-            // `tolerated` is the number of further voters that may fail, or `None` if no voter is
-            // missing. `state.nodes` has only the nodes that have ever started.
+            // `state.nodes` has only the nodes that have ever started.
             Self::Missing {
                 nodes,
                 tolerated: None,
@@ -237,14 +236,12 @@ impl Cause {
                 }
                 None => format!("No running node has {ip}"),
             },
-            // `describe_alarm` returns the alarm's summary and its remedy.
             Self::Alarm(alarm) => describe_alarm(alarm, &|node| state.node_name(node)).0,
         }
     }
 }
 
-/// Words the operator's next step for a problem. `problem.repair` is an action that would work now
-/// and help, if the leader has found one.
+/// Words the operator's next step for a problem.
 fn remedy(state: &State, problem: &Problem) -> String {
     let text = match &problem.cause {
         Cause::NoFailover(_) => "`twinsite explain` lists all reasons.",
@@ -284,7 +281,6 @@ fn remedy(state: &State, problem: &Problem) -> String {
         {
             return format!("`twinsite failover --ip {ip}` moves the address.");
         }
-        // Nodes report the reason as a sentence, which `NodeFaultSubject::of` classifies.
         Cause::NodeFault { why, .. } if NodeFaultSubject::of(why).is_certificate() => {
             "`twinsite certificate list` shows each host's certificates."
         }

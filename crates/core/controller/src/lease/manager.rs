@@ -267,8 +267,7 @@ impl LeaseManager {
             .last_grant(&renewal.ip, renewal.token)
             .map(|last| now.since(last));
         self.note_grant(now, timing, &renewal);
-        // The lease counts from the time at which the owner sent the renewal. The owner looks that
-        // time up by `seq`.
+        // The lease counts from the time at which the owner sent the renewal.
         grant_outcome.answers.push((
             call,
             RenewalAnswer::Granted {
@@ -324,7 +323,7 @@ impl LeaseManager {
         }
 
         // A proposed revocation may already be committed, although the local state does not show
-        // it. The seeded bug `GrantAfterRevoke` ignores revocations at both stages.
+        // it.
         let leases = self.addresses.get(&renewal.ip);
         let is_proposed = leases.is_some_and(|leases| !leases.proposed.is_empty());
         let is_proposed = DisabledRule::GrantAfterProposedRevoke.hook(is_proposed, false);

@@ -46,8 +46,8 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
         return Vec::new();
     };
 
-    // A fault of the node counts only while the node reports that it holds the address. The format
-    // is the version of the replicated state's encoding, and older ones cannot store such a move.
+    // A fault of the node counts only while the node reports that it holds the address. Older
+    // formats cannot store such a move.
     let is_held = view
         .observed(owner.node, &ip.name)
         .is_some_and(|seen| seen.held == Some(owner.token));
@@ -72,7 +72,6 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
                 DisabledRule::MovesWithoutDifference.hook(is_better, true)
             };
             Difference {
-                // `others` omits the candidates without a fresh report.
                 better: grade::others(view, ip, owner.node)
                     .filter(is_better)
                     .collect(),
@@ -244,7 +243,7 @@ impl Difference {
 
         // A move that rests only on failing probes is an attempt, and may not help. It is made only
         // once in `BACK_OFF_RESET_TIME` if it costs calls to a provider, or breaks connections that
-        // work. `has_traffic_despite` tells whether clients still get data where the probes fail.
+        // work.
         let is_costly = evidence.is_from_observers()
             && (ip.provider.is_routed()
                 || Outside::of(view, ip).has_traffic_despite(&self.finding));

@@ -104,7 +104,6 @@ impl Journal<'_> {
         }
 
         match self.operation.current() {
-            // `Command::Assign` has started this step.
             Some(Step::Observe) => self.observe(),
             Some(Step::Announce) => self.announce(),
             Some(Step::Verify) => self.verify(),
@@ -457,7 +456,6 @@ impl Journal<'_> {
                 rules::absent(view, node).is_none() && !wrong_site
             });
 
-        // Evaluate the rules for each node. A node without a recorded incarnation drops out.
         let candidates = present.filter_map(|node| {
             placement::candidate(
                 view,

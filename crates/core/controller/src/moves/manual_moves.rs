@@ -125,7 +125,6 @@ pub(crate) fn choose(
             continue;
         }
 
-        // Evaluate the rules. The result is `None` if the state has recorded no run of this node.
         let candidate = placement::candidate(view, ip, node, kind, urgency, &request.overrides);
         let Some(candidate) = candidate else {
             unfit.push(format!("{} has never reported", node.name));
@@ -197,7 +196,6 @@ fn matching_nodes<'a>(
             if !sites.contains(&&node.site) {
                 return Err(OperatorRefusal::UnknownSite(node.site.clone()));
             }
-            // `choose` checks whether this node can take an address.
             Ok(vec![node])
         }
         MoveTarget::Site(site) if sites.contains(&site) => {

@@ -219,7 +219,6 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     }
 
     // A restart needs no call to the provider, so it is quicker than the move of a routed address.
-    // `OwnerReleased` means that the guardian, a second process on the host, saw the owner exit.
     let has_crashed = cause.reason == Reason::OwnerReleased;
     if has_crashed
         && ip.provider.is_routed()
@@ -253,8 +252,7 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     if let Some(until) = retry_at(view, owner, &cause, target.node) {
         return wait(WaitReason::RetryDelay, until);
     }
-    // Nodes that have just started get time to probe their upstreams. That time counts from the
-    // leader's election, and ends at `ready_at`.
+    // Nodes that have just started get time to probe their upstreams.
     if awaits_probes(view, ip, &target) {
         return wait(WaitReason::FirstProbes, view.ready_at());
     }
@@ -428,7 +426,7 @@ fn failback(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause
         return None;
     }
 
-    // `changed` is the time of the site's newest verdict. Only proxy nodes `may_own` an address.
+    // `changed` is the time of the site's newest verdict.
     let health = view.health(preferred);
     let well = health.healthy == health.upstreams && long_ago(health.changed);
     let mut nodes = view
@@ -491,7 +489,6 @@ pub(crate) fn ranked<'a>(
         }
     };
 
-    // The criteria count in the order in which `Rank` declares them, and lower is better.
     let rank = |node: &NodeSpec| {
         Some(Rank {
             site_position: sites.iter().position(|site| **site == node.site)?,
@@ -585,7 +582,6 @@ fn choose(
             Reason::OwnerIneligible => Some(node.id) != owner_node,
             _ => true,
         };
-        // A move for a fault of the owner needs a target with a better grade.
         let is_better = cause
             .difference
             .as_ref()
@@ -611,8 +607,7 @@ fn choose(
             unserved: cause.is_outage(),
             reason: cause.reason,
         };
-        // An automatic move overrides no rule. The node is not absent, so its incarnation is
-        // recorded, and `None` is not expected.
+        // The node is not absent, so its incarnation is recorded, and `None` is not expected.
         let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else {
             continue;
         };

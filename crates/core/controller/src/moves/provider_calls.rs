@@ -371,7 +371,6 @@ fn assign_call(
         return NextAction::default();
     };
 
-    // The chosen node finds the call in the state, sends the request, and reports the outcome.
     NextAction::propose([Command::SendProviderCall {
         ip: ip.clone(),
         by,

@@ -159,8 +159,8 @@ fn end(
         detail: why.to_owned(),
     };
     if operation.token.is_some() {
-        // The target already has the address. End this move as `Unverified`, which means that no
-        // external probe has confirmed it. `begin` then withdraws the address from the target.
+        // The target already has the address, so this move ends as unverified. `begin` then
+        // withdraws the address from the target.
         let close = Command::CloseOperation {
             ip: ip.clone(),
             operation: id,
@@ -183,8 +183,6 @@ fn end(
     }
 
     match operation.current() {
-        // `journal::fenced` checks whether the old owner has certainly stopped, and returns the
-        // kind of proof.
         Some(Step::Fence) => match journal::fenced(view, ip, operation) {
             FenceProgress::Complete(fence, detail) => {
                 // Propose only the fence: an earlier abort would keep the owner, and restart the
@@ -199,7 +197,6 @@ fn end(
             }
             FenceProgress::Waiting(wait) => wait,
         },
-        // The move has not reached the fence. Skip the running step, if there is one.
         step => {
             let start = Command::StartStep {
                 ip: ip.clone(),

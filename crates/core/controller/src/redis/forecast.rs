@@ -33,7 +33,6 @@ fn obstacle<'r>(
     is_good: impl Fn((NodeId, RedisServerView)) -> bool,
 ) -> Option<String> {
     let survivors = || spec.nodes.iter().filter(|node| node.id != lost);
-    // Returns why the server on this node's host could not become the primary.
     let fault = |node: &NodeSpec| {
         let Some(own) = seen(node.id) else {
             return Some("its node does not report".to_owned());

@@ -57,8 +57,7 @@ const MEMORY_LOW: &str = "it is close to `maxmemory`, where it evicts keys or re
      raise `maxmemory` on all servers";
 
 /// Describes why the meeting servers on a host cannot use a server. They connect through the host's
-/// *endpoint*, a process that forwards only to the primary. Its faults thus count only if
-/// `is_primary`.
+/// endpoint, which forwards only to the primary. Its faults thus count only if `is_primary`.
 fn host_fault(host: &str, seen: &RedisView, node: NodeId, is_primary: bool) -> Option<String> {
     match seen.access.get(&node) {
         Some(RedisAccess::Failed { cause, .. }) => Some(access_fault(host, *cause)),

@@ -58,8 +58,6 @@ impl State {
                     None => self.acme.accounts.remove(authority),
                 };
             }
-            // The state keeps the reason why the last check of an authority failed, to show it to
-            // operators. `None` clears the reason.
             AcmeCommand::SetAuthorityError {
                 issuer,
                 authority,

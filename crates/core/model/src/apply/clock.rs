@@ -75,7 +75,6 @@ impl State {
         self.lost_incarnations
             .values_mut()
             .for_each(|lost| change(&mut lost.at));
-        // The running change of the primary Redis.
         if let Some(switch) = &mut self.redis.switch {
             change(&mut switch.since);
         }
@@ -83,13 +82,11 @@ impl State {
         change_all(&mut self.drains, |drain| {
             drain.deadline.iter_mut().for_each(change);
         });
-        // A room's placement on an upstream expires some time after `touched`, its last use.
         change_all(&mut self.sessions.pins, |pin| change(&mut pin.touched));
         change_all(&mut self.floating_ips, |ip| {
             if let Some(operation) = &mut ip.operation {
                 change_steps(operation, change);
             }
-            // The running request to the hosting provider to reroute the address.
             if let Some(call) = &mut ip.call {
                 change(&mut call.since);
             }
@@ -113,7 +110,6 @@ impl State {
             change(&mut drill.since);
         }
 
-        // The time from which the record of outages is complete.
         change(&mut self.outages.since);
         // An outage that has ended keeps its length. `change_timers` covers the other outages.
         for outage in Arc::make_mut(&mut self.outages.entries) {
@@ -127,7 +123,6 @@ impl State {
         for node in self.nodes.values_mut() {
             change(&mut node.since);
         }
-        // The secrets behind TLS session tickets.
         for key in &mut self.ticket_keys {
             change(&mut key.since);
         }
@@ -152,14 +147,11 @@ impl State {
         }
 
         change_all(&mut self.drains, |drain| change(&mut drain.since));
-        // An upstream's verdict is its agreed health. `announced` has the address that the upstream
-        // gives to its clients.
         change_all(&mut self.verdicts, |verdict| change(&mut verdict.since));
         change_all(&mut self.announced, |announced| {
             change(&mut announced.since);
         });
         change_all(&mut self.floating_ips, |ip| {
-            // An operation's `from` is the former owner, with the start of that ownership.
             let former = ip
                 .operation
                 .iter_mut()

@@ -43,8 +43,7 @@ impl State {
     /// Records the start of a drill, unless another one runs or [`Self::drill_block`] forbids it. A
     /// runner that has restarted since the proposal is rejected as unknown.
     ///
-    /// `command` must be `BeginDrill`, in which `by` is the requester and `until` the deadline.
-    /// `revision`, the command's log index, becomes the drill's id.
+    /// `command` must be `BeginDrill`. `revision` becomes the drill's id.
     pub(super) fn begin_drill(&mut self, revision: Revision, command: &Command) -> HandlerResult {
         let Command::BeginDrill {
             name,
@@ -59,8 +58,8 @@ impl State {
 
         check_length("the drill's name", name, DRILL_TEXT_BYTES_MAX)?;
         check_length("the requester's name", by, DRILL_TEXT_BYTES_MAX)?;
-        // `nodes` has each node's current incarnation. A drill does not survive a restart of its
-        // runner: the leader ends the drill once the incarnations differ.
+        // A drill does not survive a restart of its runner: the leader ends the drill once the
+        // incarnations differ.
         if self.nodes.get(runner).map(|recorded| recorded.incarnation) != Some(*incarnation) {
             return Err(Refusal::UnknownNode(*runner));
         }
@@ -79,7 +78,6 @@ impl State {
             incarnation: *incarnation,
             since: self.wall,
             until: *until,
-            // `stop_drill` records a request for an early end here.
             stop: None,
         };
 

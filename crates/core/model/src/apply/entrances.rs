@@ -49,8 +49,7 @@ impl State {
         let entry = &mut self.floating_ips[ip];
 
         // The entry keeps its last closure after the end, whereas `State::closure` returns only a
-        // running one. `repeats` counts the automatic closures in quick succession before this one.
-        // The controller keeps the entrance closed for longer as that count grows.
+        // running one.
         let is_recent = |last: &&Closure| {
             !last.is_manual && last.ended.is_some_and(|at| now.since(at) < REPEAT_WINDOW)
         };

@@ -66,8 +66,6 @@ impl State {
             } => {
                 let entry = self.running(ip, *operation)?;
                 entry.finish(now, Step::Fence, StepResult::Done, detail)?;
-                // `fence` tells why the old owner is silent, such as a release or an expired lease.
-                // `assign` requires this record.
                 entry.fence = Some(*fence);
                 let token = entry.from.as_ref().map(|owner| owner.token);
                 let events = vec![
@@ -179,12 +177,7 @@ impl State {
     }
 
     /// Opens the journal of a move at its drain or its fence, with the log index `revision` as its
-    /// id. Also counts an automatic failover for the breaker. The breaker limits the number of such
-    /// failovers within a time window, and is *open* at that limit.
-    ///
-    /// Three fields are only recorded. `evidence` has the observations behind the decision, and
-    /// `overrides` the safety rules that an operator has waived. `detection` is the time from the
-    /// outage's start to the decision.
+    /// id. Also counts an automatic failover for the breaker.
     fn begin_operation(
         &mut self,
         revision: Revision,
@@ -225,9 +218,9 @@ impl State {
             && *reason != Reason::OwnerStopped
             && proposal.is_by_controller();
 
-        // The breaker counts the loss of a process once, however many addresses it owned.
-        // `is_counted` looks the owner up in `lost_incarnations`. If `reason` implies that the
-        // owner still runs, that record expires, and the owner can count again.
+        // The breaker counts the loss of a process once, however many addresses it owned. If
+        // `reason` implies that the owner still runs, the record of its loss expires, and the owner
+        // can count again.
         let is_loss_already_counted = old_owner
             .as_ref()
             .is_some_and(|owner| self.is_counted(owner, *reason, now));
@@ -400,10 +393,9 @@ impl State {
         // The target may have restarted during the drain or the fence.
         self.check_target(target, incarnation)?;
 
-        // `moves` counts the changes of owner of all addresses. The store of meeting placements
-        // rejects a writer with an older count, because that writer has missed a move. The token
-        // uses the address's own count, `epoch`. Its generation grows when an operator restores the
-        // cluster or forces a recovery from a lost quorum.
+        // `moves` counts the changes of owner of all addresses. The session store rejects a node
+        // with an older count, because that node has missed a move. The token uses the address's
+        // own count, `epoch`.
         self.moves = Epoch(self.moves.0 + 1);
         let entry = self.floating_ip_mut(ip)?;
         entry.epoch = Epoch(entry.epoch.0 + 1);

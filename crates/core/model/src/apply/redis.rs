@@ -18,9 +18,7 @@ impl State {
     /// next under a new token. `SetMode` applies only between switches. Each command names the
     /// token that its proposer saw, so an outdated one is rejected.
     ///
-    /// `by` names the proposer, for the history. `Begin` without `to` asks for the server with the
-    /// most data. `permit` is the validity of each permit, stored so that the next switch can wait
-    /// it out.
+    /// `permit` is stored so that the next switch can wait it out.
     pub(super) fn drive_redis(
         &mut self,
         now: WallTime,
@@ -125,9 +123,8 @@ impl State {
         Ok((Effect::Done, vec![Event::RedisFenced { token }]))
     }
 
-    /// Installs a primary, and moves the finished switch to the history. `loss` describes the
-    /// writes that the new primary may lack, and is `None` if no loss is possible. The caller has
-    /// checked the former token, and has given `primary` the next one.
+    /// Installs a primary, and moves the finished switch to the history. The caller has checked the
+    /// former token, and has given `primary` the next one.
     fn appoint_redis(&mut self, primary: RedisPrimary, loss: Option<RedisLoss>) -> HandlerResult {
         let RedisPrimary {
             node,

@@ -61,8 +61,7 @@ impl State {
     /// applied before is recognised first, because its own effect has outdated the revisions that
     /// it expects.
     ///
-    /// `expected_revision` refers to the whole state, and each precondition to one object. The
-    /// caller executes the command only for `Admission::New`.
+    /// The caller executes the command only for `Admission::New`.
     pub(super) fn admit(&self, proposal: &Proposal) -> Result<Admission, Refusal> {
         if let Some(id) = &proposal.request
             && let Some(revision) = self.earlier_call(id)?
@@ -152,8 +151,6 @@ impl State {
 
         for event in events {
             let object = match event {
-                // The upstream's health or drain has changed, or the media address that it gives to
-                // its clients.
                 Event::VerdictChanged { upstream, .. }
                 | Event::AnnouncedChanged { upstream, .. } => {
                     Some(StateObject::Upstream(upstream.clone()))

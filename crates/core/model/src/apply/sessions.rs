@@ -19,7 +19,6 @@ impl State {
     fn admit_session_token(&self, given: Token) -> Result<(), Refusal> {
         let seen = self.session_token();
         let is_stale = given < seen;
-        // A test can seed the bug of accepting every token. Otherwise `hook` returns `is_stale`.
         let is_stale = DisabledRule::ForgetTokenCheck.hook(is_stale, false);
         if is_stale {
             Err(Refusal::StaleToken { given, seen })
@@ -35,7 +34,7 @@ impl State {
     }
 
     /// Places a room on an upstream, so that all its participants meet there. Returns the placement
-    /// in force, which may be an earlier writer's. Only a written pin yields an event, by which
+    /// in force, which may be another node's. Only a written pin yields an event, by which
     /// `State::apply` tells that the state has changed.
     pub(super) fn pin_room(
         &mut self,
@@ -50,8 +49,9 @@ impl State {
         }
         self.admit_session_token(token)?;
 
-        // An existing pin stays, so that concurrent writers agree on one upstream. A writer
-        // overwrites it only by naming its upstream in `replace`, after that upstream has failed.
+        // An existing pin stays, so that nodes that place a room concurrently agree on one
+        // upstream. A node overwrites it only by naming its upstream in `replace`, after that
+        // upstream has failed.
         if let Some(existing) = self.sessions.pins.get(&room)
             && Some(&existing.upstream) != replace
         {
@@ -64,8 +64,7 @@ impl State {
 
         self.keep_session_token();
 
-        // `placed`, the command's log index, is the pin's version, which grows when the room moves.
-        // Snapshots in older versions of the cluster's data format cannot hold it.
+        // Snapshots in older formats cannot hold the pin's version.
         let placed = (self.format >= Format::PLACES).then_some(revision);
         let pin = Pin {
             upstream: upstream.clone(),

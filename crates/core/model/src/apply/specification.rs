@@ -187,15 +187,13 @@ impl State {
     ///
     /// An address that may be held keeps its old settings until its last token is fenced. A new
     /// address waits while it may be held under another name, because its own entry has no owner
-    /// and would be assigned immediately. An *entry* is a floating IP as identified by its name,
-    /// whatever its IP address.
+    /// and would be assigned immediately.
     fn addresses_in_force(&self, wanted: &ClusterSpec) -> Option<Vec<FloatingIpSpec>> {
         // Older formats postpone nothing, because `apply_spec` rejects the unsafe changes.
         if self.format < Format::AVAILABILITY {
             return None;
         }
 
-        // Before the first specification, no address is held.
         let in_force = self.spec.as_ref()?;
         let held_names: Vec<_> = self
             .floating_ips
@@ -280,8 +278,7 @@ impl State {
     /// addresses.
     pub(super) fn install_spec(&mut self, as_written: Arc<ClusterSpec>) {
         // Leases from earlier specifications may still run, and a new leader must wait them out. So
-        // a shorter lease does not lower this bound. `lease_bound` includes the outgoing
-        // specification. `max_each` keeps the longer lease and the longer wait.
+        // a shorter lease does not lower this bound.
         self.longest_lease = self
             .lease_bound()
             .max_each(LeaseBound::of(&as_written.timing()));
@@ -312,11 +309,8 @@ impl State {
             };
         }
 
-        // Drop the orders of automatic certificates that `spec` no longer needs.
         self.prune_acme(&spec);
         self.end_outages_of_removed(&spec);
-        // An entrance is one of a service's addresses, and refuses clients while closed. It stays
-        // closed only if `spec` allows that.
         self.reopen_required_entrances(&spec);
     }
 

@@ -12,12 +12,10 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use std::time::Duration;
 
-/// Whether the primary needs a replica to accept writes (`Paired`) or not (`Solo`).
 fn mode() -> impl Strategy<Value = RedisMode> {
     select(vec![RedisMode::Paired, RedisMode::Solo])
 }
 
-/// The writes that a new primary may lack: those of the `last` interval, and `bytes` before them.
 fn loss() -> impl Strategy<Value = RedisLoss> {
     (any::<Option<u64>>(), any::<u64>()).prop_map(|(last, bytes)| RedisLoss {
         last: last.map(Duration::from_nanos),
@@ -25,7 +23,6 @@ fn loss() -> impl Strategy<Value = RedisLoss> {
     })
 }
 
-/// The validity of a permit, which is a node's time-limited right to use the primary.
 fn permit() -> impl Strategy<Value = Duration> {
     any::<u64>().prop_map(Duration::from_nanos)
 }
@@ -65,8 +62,7 @@ pub(super) fn command() -> BoxedStrategy<RedisCommand> {
     .boxed()
 }
 
-/// Any state of the managed Redis: a primary, a running switch to another primary, and the finished
-/// switches in `moves`. The parts are independent, so they may contradict each other.
+/// Any state of the managed Redis. The parts are independent, so they may contradict each other.
 pub(super) fn state() -> impl Strategy<Value = RedisState> {
     let primary = (
         node(),

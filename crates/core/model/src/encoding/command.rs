@@ -28,8 +28,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// Converts a command to its protobuf message for the log. Specifications, nodes and ACME commands
-/// are embedded as JSON. An enum's `write` gives its protobuf number, and `write_choices` does so
-/// for a list.
+/// are embedded as JSON.
 pub(super) fn write(command: &Command) -> Wire {
     match command {
         Command::ApplySpec { spec } => Wire::ApplySpec(wire::ApplySpec {
@@ -283,7 +282,6 @@ pub(super) fn write(command: &Command) -> Wire {
             drill: drill.0,
             reason: reason.clone(),
         }),
-        // The log carries the secret itself, from which the nodes derive TLS session ticket keys.
         Command::RotateTicketKey { secret } => Wire::RotateTicketKey(wire::RotateTicketKey {
             secret: secret.expose().to_vec(),
         }),
@@ -292,7 +290,6 @@ pub(super) fn write(command: &Command) -> Wire {
             upstream,
             addresses,
         } => Wire::SetUpstreamAddresses(write_addresses((upstream, addresses))),
-        // Each of the four commands about the primary Redis has its own message.
         Command::Redis(command) => redis::write_command(command),
         Command::WithdrawCertificate { serial, reason } => {
             certificate::write_command(serial, reason)
@@ -312,9 +309,8 @@ pub(super) fn write(command: &Command) -> Wire {
 /// Converts a protobuf message from the log to its command, and rejects missing or invalid fields.
 /// It is the inverse of [`write()`].
 ///
-/// A string argument names the field for the error. `read_required` rejects an enum value that is
-/// unspecified or unknown. A specification is parsed but not validated, because a later, stricter
-/// program must still read it.
+/// A specification is parsed but not validated, because a later, stricter program must still read
+/// it.
 pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
     Ok(match command {
         Wire::ApplySpec(c) => Command::ApplySpec {

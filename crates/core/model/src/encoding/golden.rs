@@ -47,25 +47,20 @@ fn every_command_is_written_and_read_as_in_the_golden_files() {
 }
 
 /// Returns each sample state with the name of its golden file. The file is `golden/vN/NAME.bin`,
-/// where N is the state's own format. *Errand* is the older name for a provider call.
+/// where N is the state's own format.
 ///
 /// The first sample fills the fields of the first format. Most others add data of a later format.
 fn states() -> Vec<(&'static str, State)> {
     vec![
         ("state", samples::rich_state()),
         ("state-empty", State::default()),
-        // An earlier configuration allowed a longer lease of a floating IP.
         ("state-longer-lease", samples::state_with_longer_lease()),
         ("state-errand", samples::state_with_provider_call()),
         ("state-drill", samples::state_with_drill()),
-        // The revision at which each meeting room was placed on a server.
         ("state-places", samples::state_with_places()),
-        // TLS session ticket keys, and an earlier configuration.
         ("state-edge", samples::state_with_edge()),
-        // A configuration with media ports.
         ("state-media", samples::state_with_media()),
         ("state-redis", samples::state_with_redis()),
-        // A configuration that is not yet fully in force.
         ("state-pending-spec", samples::state_with_pending_spec()),
         (
             "state-withdrawn",
@@ -76,16 +71,13 @@ fn states() -> Vec<(&'static str, State)> {
             "state-object-revisions",
             samples::state_with_object_revisions(),
         ),
-        // The previous sample in format 13, `Format::SCALE`.
         ("state-scale", samples::state_of_format_13()),
         (
             "state-corrected-clock",
             samples::state_with_corrected_clock(),
         ),
-        // The name of a removed node, and the time that the detection of a fault took.
         ("state-records", samples::state_with_records()),
         (
-            // ACME accounts whose keys are marked as exposed.
             "state-exposed-account",
             samples::state_with_exposed_account(),
         ),

@@ -39,13 +39,12 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         revision: state.revision.0,
         format: state.format.0,
         generation: state.generation.0,
-        // The cluster's time as of the last command.
         wall_ms: state.wall.0,
         clock_corrections: state.clock_corrections,
         spec: state.spec_as_written().map(|written| spec::write(written)),
         spec_revision: state.spec_revision.0,
         nodes: state.nodes.iter().map(write_node).collect(),
-        // Removed nodes. Their ids must not be reused, and `history` may need their names.
+        // The ids of removed nodes must not be reused, and `history` may need their names.
         retired_nodes: state.retired_nodes.iter().map(|node| node.0).collect(),
         retired_names: state
             .retired_names
@@ -58,10 +57,8 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         verdicts: state.verdicts.iter().map(write_verdict).collect(),
         drains: state.drains.iter().map(write_drain).collect(),
         floating_ips: state.floating_ips.iter().map(write_floating_ip).collect(),
-        // Number of changes of owner, over all floating IPs.
         moves: state.moves.0,
         pause: state.pause.as_ref().map(write_pause),
-        // Start times of the failovers that the breaker counts.
         automatic_failovers_ms: state.automatic_failovers.iter().map(|at| at.0).collect(),
         history: state
             .history
@@ -69,10 +66,8 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
             .map(|ended| operation::write(ended))
             .collect(),
         announced: state.announced.iter().map(write_announced).collect(),
-        // Writes of pins under an older token are refused.
         sessions_token: Some(write_token(state.sessions.token)),
         pins: state.sessions.pins.iter().map(write_pin).collect(),
-        // Recent API calls, to recognise retries. A digest tells apart calls with the same id.
         requests: state
             .requests
             .iter()
@@ -87,7 +82,6 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
             .iter()
             .map(request::write_revision)
             .collect(),
-        // The longest lease that a leader may have granted, and the wait that outlasts that lease.
         longest_lease_ns: write_nanos(state.longest_lease.lease),
         longest_wait_ns: write_nanos(state.longest_lease.wait),
         drill: state.drill.as_ref().map(drill::write),
@@ -95,11 +89,8 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         ticket_keys: state.ticket_keys.iter().map(write_ticket_key).collect(),
         earlier_specs: state.earlier_specs.iter().map(write_earlier_spec).collect(),
         redis: redis::write(&state.redis),
-        // A specification is pending while a floating IP that it changes may still be held.
         pending_spec: state.pending_spec.as_deref().map(spec::write),
-        // The revision at which a fence or a resolved address last changed the specification.
         spec_settled: state.spec_settled.0,
-        // The incarnations whose loss the breaker has already counted.
         lost_lives: state
             .lost_incarnations
             .iter()
@@ -131,7 +122,6 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
 /// cluster uses that format, so an older snapshot with it is invalid. The contents of the embedded
 /// specifications and moves are not checked.
 fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), DecodeError> {
-    // `errands` counts the provider calls so far, and `errand` is the call in progress.
     if format < Format::PROVIDER_CALLS
         && state
             .floating_ips
@@ -144,7 +134,6 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
     if format < Format::DRILLS && (state.drill.is_some() || !state.drills.is_empty()) {
         return Err(DecodeError::invalid("drills", "this format has none"));
     }
-    // `placed` is the revision at which the room was placed.
     if format < Format::PLACES && state.pins.iter().any(|pin| pin.placed.is_some()) {
         return Err(DecodeError::invalid(
             "pins",
@@ -228,7 +217,6 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
         ));
     }
 
-    // During a closure, a second entrance refuses its clients.
     if format < Format::EXCLUSIONS && state.floating_ips.iter().any(|ip| ip.closure.is_some()) {
         return Err(DecodeError::invalid(
             "closure",

@@ -71,16 +71,12 @@ fn record() -> Arc<ManagedCertificate> {
 
     let url = Some("https://ca.example/order/1".to_owned());
     Arc::new(ManagedCertificate {
-        // The state's revision at the record's last change.
         revision: Revision(38),
         current: Some(issued_certificate(2)),
         previous: Some(issued_certificate(1)),
-        // No reachable node has the private key of `current`.
         is_key_lost: true,
-        // An operator has requested a renewal.
         is_requested: true,
         renew_at: at,
-        // The period that the authority suggests for the renewal (RFC 9773).
         window: Some([at, WallTime(at.0 + 1)]),
         order: Some(AcmeOrder {
             authority: AUTHORITY.to_owned(),
@@ -95,9 +91,7 @@ fn record() -> Arc<ManagedCertificate> {
             retry_at: at,
             node: Some(NodeId(1)),
         }),
-        // The end of each authority's `Retry-After`.
         rate_limits: BTreeMap::from([(AUTHORITY.to_owned(), at)]),
-        // The times at which the latest certificates were issued.
         issuances: vec![at],
     })
 }

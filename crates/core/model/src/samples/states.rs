@@ -46,9 +46,9 @@ fn owner(node: u64, epoch: u64) -> Owner {
     }
 }
 
-/// An operator's switchover from node 1 to node 3. A *switchover* is a planned move of a floating
-/// IP. With `ended`, the old owner has released the address and the target has its token, whatever
-/// the outcome. The steps always stop at an unfinished drain.
+/// An operator's switchover from node 1 to node 3. With `ended`, the old owner has released the
+/// address and the target has its token, whatever the outcome. The steps always stop at an
+/// unfinished drain.
 fn operation(id: u64, ended: Option<Outcome>) -> Operation {
     let at = |ms: u64| WallTime(1_800_000_000_000 + ms);
     Operation {
@@ -61,9 +61,7 @@ fn operation(id: u64, ended: Option<Outcome>) -> Operation {
         target: NodeId(3),
         target_incarnation: Incarnation(33),
         by: "anna".to_owned(),
-        // No outage preceded the decision.
         detection: Duration::ZERO,
-        // The safety rules that the operator has waived.
         overrides: vec![SafetyRule::BreakerClosed],
         fence: ended.map(|_| Fence::Released),
         token: ended.map(|_| Token::new(2, 7)),
@@ -146,9 +144,7 @@ pub(crate) fn rich_state() -> State {
             ("public".parse::<FloatingIpName>().unwrap(), moving),
             ("second".parse().unwrap(), FloatingIpState::default()),
         ]),
-        // The number of changes of owner, over all floating IPs.
         moves: Epoch(12),
-        // An operator has suspended automatic moves.
         pause: Some(Pause {
             until: WallTime(1_800_003_600_000),
             since: WallTime(1_800_000_000_000),
@@ -169,7 +165,6 @@ pub(crate) fn rich_state() -> State {
             token: Token::new(2, 12),
             pins: SharedMap::from_iter([(RoomKey([1; 16]), pin.clone()), (RoomKey([2; 16]), pin)]),
         },
-        // Recent API requests, each with the revision of the state that it produced.
         requests: Arc::new(VecDeque::from([(
             RequestId::new("4d1c").unwrap(),
             Revision(40),
@@ -183,9 +178,8 @@ pub(crate) fn rich_state() -> State {
     }
 }
 
-/// A state with a managed Redis, in the first format that has it. *Managed* means that the cluster
-/// selects the primary, which here switches from node 1 to node 3. The old primary is fenced, that
-/// is, out of use, and the next is not yet appointed.
+/// A state with a managed Redis, in the first format that has it. The primary switches from node 1
+/// to node 3. The old primary is fenced, and the next is not yet appointed.
 pub(crate) fn state_with_redis() -> State {
     let at = |ms: u64| WallTime(1_800_000_000_000 + ms);
     let primary = RedisPrimary {
@@ -193,9 +187,7 @@ pub(crate) fn state_with_redis() -> State {
         incarnation: RedisIncarnation(77),
         token: Token::new(2, 4),
         since: at(100),
-        // The primary accepts writes only while a replica is in sync.
         mode: RedisMode::Paired,
-        // The time for which a node may use the primary on one confirmation by a quorum.
         permit: Duration::from_millis(1_600),
     };
 
@@ -215,7 +207,6 @@ pub(crate) fn state_with_redis() -> State {
         by: "controller".to_owned(),
         began: at(50),
         ended: at(100),
-        // The new primary may lack the writes of the last 140 ms, and 1,200 bytes before them.
         loss: Some(RedisLoss {
             last: Some(Duration::from_millis(140)),
             bytes: 1_200,
@@ -331,12 +322,8 @@ pub(crate) fn state_with_places() -> State {
     state
 }
 
-/// A state with a running and a finished drill, in the first format that has them. A *drill* is a
-/// rehearsal on the live cluster. The running one has been asked to stop, and the specification has
-/// a time window that blocks drills.
-///
-/// The `runner` is the node that conducts a drill, `until` is the drill's deadline, and `summary`
-/// is its report as JSON.
+/// A state with a running and a finished drill, in the first format that has them. The running one
+/// has been asked to stop, and the specification has a time window that blocks drills.
 pub(crate) fn state_with_drill() -> State {
     let mut state = State {
         format: Format::DRILLS,

@@ -96,12 +96,10 @@ pub fn warnings(spec: &ClusterSpec) -> Vec<Finding> {
 }
 
 /// Checks that no two of the nodes' listeners, floating IPs, upstreams and Redis servers share an
-/// address and port. Each address is paired with the path of its key in `cluster.toml`, so that a
-/// finding names both uses.
+/// address and port.
 fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
     let mut all: Vec<(SocketAddr, String)> = Vec::new();
     for (index, node) in spec.nodes.iter().enumerate() {
-        // `peer` serves the other nodes, `api` the public API, and the rest the proxy's clients.
         all.push((node.peer, key("node", index, &node.name, "peer")));
         all.push((node.api, key("node", index, &node.name, "api")));
         all.extend(
@@ -126,10 +124,7 @@ fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
         all.extend(ip.ports.iter().copied().map(address));
     }
 
-    // An upstream is a server behind the proxy. `address_holders` omits those that may share
-    // another's address. An `h2c` upstream may, because some servers take gRPC and REST at one
-    // port. A TCP upstream may, so that two routes can probe one server differently. Host names do
-    // not parse here, and `upstreams::check` compares them.
+    // Host names do not parse here, and `upstreams::check` compares them.
     for (index, upstream) in super::upstream::address_holders(&spec.upstreams) {
         let address = upstream.address.parse().ok();
         all.extend(

@@ -89,9 +89,7 @@ pub(super) enum IncidentSubject {
     /// A move that was blocked.
     Blocked {
         ip: FloatingIpName,
-        /// The reason why the address should move.
         reason: &'static str,
-        /// The obstacles to the move, one in each line.
         why: Vec<String>,
     },
 }
@@ -344,8 +342,6 @@ impl IncidentRecorder {
                 rules,
                 unfit,
             } => {
-                // `rules` are the checks of the best candidate. `unfit` has a line for each node
-                // that is no candidate.
                 let rules = rules
                     .iter()
                     .filter(|rule| !rule.holds())

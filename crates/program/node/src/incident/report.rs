@@ -67,8 +67,6 @@ pub(super) fn build(
         ..RunReport::default()
     };
 
-    // The report names two settings: the profile, a set of timings, and the session store. The
-    // embedded store keeps sessions in the replicated state instead of Redis.
     let spec = state.spec.as_ref();
     let embedded = spec.is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
 
@@ -115,12 +113,7 @@ struct IncidentText {
     evidence: Vec<String>,
 }
 
-/// Describes a move. Every end other than a verified one fails the report. `operation.by` is the
-/// requester: `controller` for an automatic move, or a person's certificate name. A move without a
-/// requester is attributed to the cluster.
-///
-/// The evidence lists the observations behind the decision, and then the details of the steps.
-/// `owner_after` is `None` if the target never got a token.
+/// Describes a move. Every end other than a verified one fails the report.
 fn moved(operation: &Operation, names: &NodeNames) -> IncidentText {
     let from = operation.from.as_ref();
     let to = names.name(operation.target);

@@ -67,8 +67,7 @@ pub(crate) struct IncidentWriter {
 
 impl IncidentWriter {
     /// Gives state changes, probe results and notices to the recorder, and writes each report when
-    /// it is due. `outside` has this node's probes of the floating IPs, and `notices` come from its
-    /// controller.
+    /// it is due.
     ///
     /// A report is due shortly after its incident, so that the timeline shows what followed.
     /// Pending reports are lost when `stop` is cancelled or `notices` closes, which ends the task.
@@ -79,7 +78,6 @@ impl IncidentWriter {
         stop: CancellationToken,
     ) {
         loop {
-            // This stores the time of the task's last pass in the node's table of tasks.
             record_task_progress();
             let due = self
                 .recorder

@@ -81,7 +81,6 @@ impl CertificateDeps {
             Some((file.name.clone(), (file.hosts.clone(), expires)))
         });
 
-        // `attached` is set while this node responds at the address.
         let handles = self.floating_ips.lock();
         let attached = handles
             .iter()

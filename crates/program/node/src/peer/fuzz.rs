@@ -8,7 +8,6 @@ use prost::Message;
 use twinsite_fuzz::{config, mutated};
 use twinsite_model::NodeId;
 
-/// Returns a token, which identifies one ownership of a floating IP.
 const fn token() -> pb::Token {
     pb::Token {
         generation: 1,
@@ -16,11 +15,10 @@ const fn token() -> pb::Token {
     }
 }
 
-/// Returns a valid report with many fields set, as the seed that the fuzzer mutates. A report
-/// carries a node's periodic observations to the leader.
+/// Returns a valid report with many fields set, as the seed that the fuzzer mutates.
 ///
-/// The values need only parse, and describe no real situation. `stranger` is the hardware address
-/// of a foreign host, with six bytes. The key of a room, that is, a meeting, has 16 bytes.
+/// The values need only parse, and describe no real situation. `stranger` needs six bytes, and the
+/// key of a room 16.
 fn report() -> Vec<u8> {
     let upstream = || "gra-meet-1".to_owned();
     let address = pb::ReportedAddress {
@@ -87,12 +85,8 @@ fn report() -> Vec<u8> {
 
 /// Returns a seed for each kind of update of a connection list: changes, and a part of a snapshot.
 ///
-/// The owner of a floating IP sends this list of its clients to the possible next owners. After a
-/// crash, the next owner resets those connections.
-///
-/// The wire calls that list a *roll*. The first seed has an IPv4 client, and the second an IPv6
-/// client. `from` numbers the preceding change, and `sum` is the list's checksum after the changes.
-/// Parsing verifies neither.
+/// The wire calls that list a roll. The first seed has an IPv4 client, and the second an IPv6
+/// client. Parsing does not verify `from` or `sum`.
 fn sync_messages() -> Vec<Vec<u8>> {
     use pb::call_roll_request::Piece;
 

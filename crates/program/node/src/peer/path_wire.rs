@@ -34,17 +34,8 @@ pub(super) fn faults(message: impl IntoIterator<Item = (String, String)>) -> Nod
         .collect()
 }
 
-/// Converts a node's findings about the paths to one floating IP: its own path to clients, and its
-/// probes of the address and of the nodes that could own it.
-///
-/// `quality` is the result of the large probes of the address, and `ports` that of each port's last
-/// small probe. `has_reached` tells whether any probe has succeeded since the node started, and
-/// `beyond_router` whether the probes pass a router. `silent_for` is the time for which a port has
-/// not responded.
-///
-/// For comparison, `candidates` has the probes of the other candidates' own public addresses.
-/// `candidate_ports` adds the floating IP's remaining ports at those addresses. `last_traffic` is
-/// the time since a routed client last acknowledged data, for each port.
+/// Converts a node's observations of the paths to one floating IP: its own path to clients, and its
+/// probes of the address and of the other candidates.
 pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
     let (own, why) = match &view.path {
         PathView::Unknown => ("", ""),

@@ -78,18 +78,6 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<RelayMe
 
 /// Encodes a message as a frame: its length in four bytes, and then its protobuf. `is_reset` is not
 /// sent, because only the receiving transport sets it.
-///
-/// `changes` update the keeper's list of connections to `version`. In `status`, the owner confirms
-/// the version whose packets its kernel diverts. `held` names the addresses of that list which the
-/// owner holds. `retiring` asks the keeper for a new link, because the owner's process or
-/// certificate is being replaced.
-///
-/// `packets` are whole IP packets. `received_bytes` acknowledges all packet bytes received on this
-/// link, for flow control. `delivers` tells whether packets pass each end, as far as the sender
-/// knows.
-///
-/// `ice_checks` are clients' STUN binding requests. The next owner repeats them, because a meeting
-/// server ignores media from a new source until a check has come the same way.
 fn encode(message: RelayMessage) -> Vec<u8> {
     let RelayMessage {
         changes,

@@ -174,7 +174,6 @@ pub(crate) struct Table {
     pub(crate) family: NetfilterProtoFamily,
     /// The set's only possible element: the address in network byte order.
     pub(crate) key: Vec<u8>,
-    /// `TYPE_IPV4` or `TYPE_IPV6`.
     pub(crate) key_type: u32,
     pub(crate) chains: Vec<Chain>,
     pub(crate) rules: Vec<Rule>,
@@ -488,7 +487,6 @@ pub(crate) fn before(nanos: u64) -> Rule {
     }
 }
 
-/// Loads a field of the packet into `REGISTER`.
 pub(crate) fn load(field: PacketField) -> Expressions {
     load_into(REGISTER, field)
 }

@@ -131,8 +131,6 @@ fn list_at_port<T>(
             continue;
         }
 
-        // The kernel selects by state and port, and the loop below by address. `INFO` requests each
-        // socket's `struct tcp_info`.
         let extensions = ExtensionFlags::INFO;
         let states = states.clone();
         let socket_id = SocketId {
@@ -208,8 +206,6 @@ fn abort(
             };
             let ends = response.header.socket_id;
 
-            // A dual-stack socket shows IPv4 ends as IPv4-mapped addresses, which `to_canonical`
-            // undoes.
             let server = SocketAddr::new(ends.source_address.to_canonical(), ends.source_port);
             if servers.contains(&server)
                 && is_selected_peer(ends.destination_address.to_canonical())

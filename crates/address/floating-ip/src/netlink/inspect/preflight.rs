@@ -28,8 +28,7 @@ const REQUIRED_CAPABILITIES: [(u32, &str, &str); 3] = [
 /// A preflight finding for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostFinding {
-    /// Whether the finding prevents this host from holding the address. `twinsite check` lists such
-    /// a finding as a problem, and any other as a warning.
+    /// Whether the finding prevents this host from holding the address.
     pub forbids: bool,
     /// The problem and its remedy, in one line.
     pub what: String,

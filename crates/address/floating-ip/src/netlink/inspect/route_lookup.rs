@@ -131,7 +131,6 @@ impl PolicyRoutes {
         let known = without_source
             .iter()
             .map(|route| (route.table, Some(route.clone())));
-        // The destination stands for a remote client, so the local table counts as empty.
         let tables = known.chain([(LOCAL_TABLE, None)]).collect();
         Ok(Self {
             destination,
@@ -188,7 +187,6 @@ impl PolicyRoutes {
                         return Ok(route.clone());
                     }
                 }
-                // Actions such as `blackhole`, `unreachable` and `prohibit` reject the packet.
                 _ => return Ok(None),
             }
         }

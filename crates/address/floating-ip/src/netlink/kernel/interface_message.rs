@@ -73,22 +73,17 @@ pub(crate) enum InterfaceMessage {
     GetLink(Link),
     /// The response to `GetLink`. This program never sends the message.
     NewLink(Link),
-    /// Asks for the addresses that are assigned to interfaces.
     GetAddress(AddressMessage),
     /// Assigns an address. As a response to `GetAddress`, describes one assignment.
     NewAddress(AddressMessage),
     DelAddress(AddressMessage),
-    /// Asks for the route to an address, to learn whether this host delivers its packets locally.
     GetRoute(RouteHeader, IpAddr),
     /// The response to `GetRoute`, with the route's type. This program never sends the variant.
     NewRoute(RouteHeader),
 }
 
 impl InterfaceMessage {
-    /// Returns the payload for the kernel: the message's fixed header, followed by its attributes.
-    ///
-    /// A link's only encoded attribute is its name. `hardware` and `carrier_changes` are only read
-    /// from responses.
+    /// Returns the payload for the kernel. A link's only encoded attribute is its name.
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut append = |part: &dyn Emitable| {

@@ -261,7 +261,6 @@ pub(crate) struct RoutingRule {
     /// The kernel tries the rules in ascending order of this number.
     pub(crate) priority: u32,
     pub(crate) action: RuleAction,
-    /// The routing table that the action `ToTable` searches.
     pub(crate) table: u32,
     /// Priority of the rule at which the action `goto` continues.
     pub(crate) target: u32,

@@ -131,7 +131,6 @@ impl NetlinkSocket {
                     NetlinkPayload::Overrun(_) => {
                         return Err(io::Error::other("the kernel's response was lost"));
                     }
-                    // `NLMSG_NOOP` carries neither data nor a result.
                     _ => {}
                 }
             }

@@ -115,8 +115,7 @@ impl TickleSender {
             }
 
             // With many orphans, a repeated round defers the clients that have reconnected to this
-            // host. `open_connections` asks the kernel for the floating IP's TCP connections. If
-            // that request fails, the round defers no client.
+            // host. If the kernel does not list them, the round defers no client.
             let own = BTreeSet::from([self.address]);
             self.begin_round(|| {
                 open_connections(&own)

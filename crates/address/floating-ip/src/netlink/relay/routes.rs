@@ -97,7 +97,6 @@ pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
         .map(|(kind, value)| attribute(kind, value.to_ne_bytes().to_vec()))
         .concat();
     let routes = [
-        // The route of the replies from bound sockets, to any client.
         through_device(outgoing, RouteType::Unicast, RouteScope::Link, all)
             .with_bytes(RTA_METRICS, metrics),
         // The clients' packets are diverted to this next hop. Their route lacks the replies' MTU,

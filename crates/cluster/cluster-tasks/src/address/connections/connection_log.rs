@@ -267,7 +267,6 @@ pub(super) struct ConnectionReplica {
     snapshot: Option<PartialSnapshot>,
 }
 
-/// A snapshot whose last part has not arrived yet.
 #[derive(Debug)]
 struct PartialSnapshot {
     /// Number of the last change when the snapshot began. This number identifies the snapshot.

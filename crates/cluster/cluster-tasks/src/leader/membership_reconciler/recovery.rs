@@ -60,7 +60,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     }
 
     /// Commits the exclusions that this node has from a backup, so that later members learn of
-    /// them. An exclusion is a removed node or a withdrawn (revoked) certificate.
+    /// them.
     pub(super) async fn record_exclusions(&self) -> Result<(), ReconcileError> {
         // The membership check rejects connections with excluded peers. Its list belongs to this
         // process, and may have entries that the replicated state lacks.
@@ -75,8 +75,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             self.propose(Command::RetireNode { node }).await?;
         }
 
-        // The format is the version of the replicated state. Versions before the one named
-        // `AVAILABILITY` cannot record a withdrawal.
+        // Earlier formats cannot record a withdrawal.
         if state.format < Format::AVAILABILITY {
             return Ok(());
         }

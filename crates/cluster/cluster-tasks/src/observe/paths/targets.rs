@@ -12,7 +12,6 @@ use twinsite_model::{ClusterSpec, NodeId, Owner};
 /// The targets of one node for one address.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Targets {
-    /// The floating IP itself.
     pub(super) address: Option<ProbeTarget>,
     /// The own public addresses of the other candidates, and the further ports there.
     pub(super) candidates: BTreeMap<NodeId, ProbeTarget>,

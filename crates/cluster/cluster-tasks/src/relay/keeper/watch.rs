@@ -30,7 +30,6 @@ impl Keeper {
     /// Probes the clients of one address, and acts on the verdict about their packets. It tells the
     /// hosts on the way whether packets pass them, and aborts the connections if none do.
     fn watch_address(&mut self, address: IpAddr, now: BootTime) {
-        // An address without a path has no kept connections to watch.
         let Some(path) = self.paths.get_mut(&address) else {
             return;
         };
@@ -70,7 +69,6 @@ impl Keeper {
                 self.report_delivery(address, RelayEnd::Keeper, true);
                 self.report_delivery(address, RelayEnd::Owner, true);
             }
-            // No packets pass. `blamed_end` is `None` if the evidence points to neither host.
             Some(Verdict::Broken(blamed_end)) => {
                 // A host is blamed only while a connection is still open, because ended ones are
                 // silent anyway. A wrong blame would keep the next move from keeping its

@@ -54,8 +54,6 @@ impl<'a> Observer<'a> {
     /// `has_link_to_owner` unset.
     pub(super) fn of(view: &View<'a>, ip: &'a FloatingIpSpec, node: &'a NodeSpec) -> Option<Self> {
         let owner = view.owner(&ip.name);
-        // `heard` returns only a fresh report. `peers_heard` has the nodes that this node reaches
-        // over the cluster's own connections, regardless of the floating IP.
         let NodeReport {
             floating_ips,
             peers_heard,
@@ -71,7 +69,6 @@ impl<'a> Observer<'a> {
         let seen = floating_ips.get(&ip.name)?;
         // The report gives a silence as a duration, which counts back from the report's receipt.
         let (reported_at, _) = view.leader_term.reports.latest(node.id)?;
-        // `path` is a candidate's check of its own connection towards the clients.
         let has_carrier = !matches!(
             seen.path,
             PathView::Broken {

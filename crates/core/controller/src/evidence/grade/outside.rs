@@ -230,8 +230,7 @@ impl<'a> Outside<'a> {
 
         // Success at another host usually puts the blame on the owner. But a fault in a provider's
         // routing, or in the observer's own MTU, spares all hosts' own addresses. In these cases
-        // the probe of the owner's own address must fail too. `reaches_a_host` means success at any
-        // candidate's own address.
+        // the probe of the owner's own address must fail too.
         let owner_host_must_fail = is_routed || probe == Probe::Large;
         let other_host_works = failing.iter().any(|it| {
             it.reaches_a_host(probe) && (!owner_host_must_fail || it.at_host(owner, probe).is_bad())
@@ -258,8 +257,6 @@ impl<'a> Outside<'a> {
         // unlocated silence.
         let may_lie_elsewhere = is_alone || is_everywhere || is_routed;
         let is_located = other_host_works || !may_lie_elsewhere;
-        // `outside` is the observer's one result for the whole address. Only a silent result has an
-        // error text.
         let detail = if let OutsideView::Silent { detail, .. } = first.outside {
             detail
         } else {
@@ -483,8 +480,7 @@ impl<'a> Outside<'a> {
             let node = observer.node.id;
             let is_suspect = self.is_blocked(observer) || observer.loses_packets_through_router();
 
-            // `fault` returns a confirmed finding that makes the node itself impaired or dead. A
-            // standby with such a fault has an alarm already.
+            // A standby with a fault of its own has an alarm already.
             if is_suspect && super::fault(&self.view, self.ip, node).is_none() {
                 let why = format!(
                     "its probes of {ip} fail; check its uplink, and exempt it from bans and \

@@ -170,14 +170,11 @@ fn concerns(
     };
 
     match cause {
-        // These nodes do not report. `peer` is the address at which the other nodes reach a node.
         Cause::Missing { nodes, .. } => nodes.iter().any(|node| {
             old.node(*node)
                 .zip(new.node(*node))
                 .is_some_and(|(old, new)| old.peer != new.peer)
         }),
-        // Nodes cannot move an address through the hosting provider's API. A node's entry names its
-        // server at that provider.
         Cause::Provider { .. } => addresses_changed() || old.nodes != new.nodes,
         // By default, automatic HTTPS (`acme`) orders certificates for the routes' host names.
         Cause::NoCertificate { .. } => {
@@ -197,19 +194,12 @@ fn concerns(
                 || troubled_route_changed()
                 || (troubled.is_empty() && names.iter().any(is_changed))
         }
-        // Nodes cannot serve clients. The evidence is the kind of check that has found the fault.
         Cause::NodeFault { .. } => match symptoms.iter().find_map(|it| it.evidence(view)) {
-            // Upstreams fail the node's own probes, or the cluster finds those of its site
-            // unhealthy.
             Some(Evidence::Upstreams | Evidence::Route | Evidence::Site) => {
                 probes_changed() || routes_changed()
             }
-            // The node has found a fault in the files that its routes serve.
             Some(Evidence::Files) => routes_changed(),
-            // The host has found a fault in its network path to the clients.
             Some(Evidence::Path(_)) => addresses_changed(),
-            // This includes failed probes by other nodes, and the node's checks of its ports and
-            // certificates.
             _ => addresses_changed() || certificates_changed() || old.proxy != new.proxy,
         },
         Cause::Alarm(alarm) => match alarm {
@@ -250,7 +240,6 @@ fn concerns(
                 ..
             } => old.media != new.media || old.sites != new.sites,
             Alarm::CertificateNotRenewed { .. } => certificates_changed(),
-            // An operator or a cut between the sites has closed the service's second address.
             Alarm::EntranceClosed { .. } => false,
             _ => alarm.ip().is_some() && addresses_changed(),
         },

@@ -18,7 +18,6 @@ pub(super) enum Symptom {
     Missing(Vec<NodeId>),
     /// This node has stopped, for the given reason.
     Stopped(NodeId, String),
-    /// The TLS ports have no certificate.
     NoCertificate,
     /// This site has unhealthy upstreams.
     Unhealthy(SiteName),
@@ -28,7 +27,7 @@ pub(super) enum Symptom {
 }
 
 /// Returns the present symptoms, with possible causes before their effects. The caller relies on
-/// that order to group the symptoms by cause. `me` is the leader.
+/// that order to group the symptoms by cause.
 pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     let mut conditions = view.leader_term.alarms.raised.clone();
     let mut found = Vec::new();
@@ -38,8 +37,6 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     // failures.
     if view.awaits_first_reports(&view.spec.nodes).is_none() {
         conditions = alarms::conditions(view, me);
-        // `alarm` concerns the expiry of the cluster's own certificates, and `order_alarms` the
-        // failing orders of server certificates.
         conditions.extend(
             certificates::alarm(view)
                 .into_iter()

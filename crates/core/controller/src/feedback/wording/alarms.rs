@@ -35,7 +35,6 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
         }
         Alarm::NodeUnable { .. } => "That node is no standby for the address.",
         Alarm::NodeDegraded {
-            // Probes of a floating IP fail, but clients are not known to fail.
             kind: FaultKind::Probes,
             ..
         } => "Some users may be blocked too, and the cluster may miss a fault.",
@@ -44,8 +43,6 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
             ..
         } => "The clients that use the most are rejected first.",
         Alarm::NodeDegraded {
-            // After a planned move, the former owner keeps its connections, and the new owner
-            // relays their packets. Such packets did not pass this host.
             kind: FaultKind::Relay,
             ..
         } => {
@@ -113,7 +110,6 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             drift(ip, what, name),
             "See the `DIFFERS` lines in `twinsite status`.",
         ),
-        // `hardware` is the MAC address of that host.
         Alarm::AddressConflict { ip, hardware } => (
             format!("A host that is no node answers for {ip}: {hardware}"),
             "Remove the address from that host.",
@@ -150,7 +146,6 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             ),
             "The line `media` in `twinsite status` lists them.",
         ),
-        // `is_manual` means that an operator has closed the entrance.
         Alarm::EntranceClosed { ip, why, is_manual } => (
             format!("The entrance {ip} is closed: {why}"),
             if *is_manual {

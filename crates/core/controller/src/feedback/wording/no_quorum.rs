@@ -166,7 +166,6 @@ impl QuorumLoss {
             effect: format!("{headline}."),
             remedy: remedy.to_owned(),
             consequences,
-            // This links to the section of the manual that explains the repair.
             runbook: runbooks::named("no-quorum"),
         };
 

@@ -222,7 +222,6 @@ impl FromStr for Variable {
     /// be an HTTP token. The route's validation checks later that `re.N` and `upstream` have a
     /// value.
     fn from_str(name: &str) -> Result<Self, TemplateError> {
-        // The error quotes only the start of a long name.
         let unknown = || TemplateError::Unknown(name.chars().take(64).collect());
         let is_token = |name: &&str| !name.is_empty() && name.bytes().all(is_token_byte);
 

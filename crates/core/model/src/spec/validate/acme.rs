@@ -25,8 +25,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    // `authorities` returns the one that `[acme]` itself describes, and then any fallback. The
-    // fallback is a second authority, which the cluster tries after failed orders.
     for (authority, table) in acme.authorities().iter().zip(["acme", "acme.fallback"]) {
         let url = &authority.directory;
         let is_url = url
@@ -41,7 +39,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
-        // Some authorities require a key that binds the ACME account to a customer's account.
         if let Some(account) = &authority.external_account {
             check_path(
                 &format!("{table}.external_account.key_file"),
@@ -63,7 +60,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    // The file has the CA certificates with which each node verifies the authorities' HTTPS.
     if let Some(path) = &acme.ca_file {
         check_path("acme.ca_file", path, findings);
     }
@@ -80,7 +76,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    // `acme.dns` names the provider through which the cluster publishes the challenge's DNS record.
     if acme.challenges.contains(&ChallengeKind::Dns) && acme.dns.is_none() {
         findings.add(
             "acme.challenges",
@@ -89,8 +84,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    // Each delay must be within its range. `retry_delay` follows the first failed order, and
-    // `dns_delay` is the minimum wait after a new DNS record.
     findings.duration("acme.retry_delay", acme.retry_delay, 100 * MS..=DAY);
     findings.duration("acme.dns_delay", acme.dns_delay, Duration::ZERO..=HOUR);
     check_certificates(spec, acme, findings);
@@ -162,7 +155,6 @@ pub fn is_email_address(text: &str) -> bool {
 /// cannot reach.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let Some(acme) = &spec.acme else { return };
-    // The host names of each certificate to order, whether listed or derived from the routes.
     let certificates = spec.acme_certificates();
     lets_encrypt::warn(acme, &certificates, findings);
     if !spec.speaks_tls() {
@@ -179,7 +171,6 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         let is_uncovered = |host: &&String| {
             is_public_host(host) && !certificates.iter().any(|hosts| hosts.covers(host))
         };
-        // `https_hosts` has the hosts of the routes that accept HTTPS or terminate TLS.
         let uncovered: BTreeSet<_> = spec.https_hosts().filter(is_uncovered).collect();
         for host in uncovered {
             let remedy = if host.starts_with('*') && acme.dns.is_none() {
@@ -195,8 +186,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         }
     }
 
-    // One reachable challenge suffices for a certificate. `challenges_for` gives the configured or
-    // the default kinds, and only `dns-01` for a wildcard.
+    // One reachable challenge suffices for a certificate.
     let has_port = |port| spec.floating_ips.iter().any(|ip| ip.ports.contains(&port));
     let is_reachable = |kind: &ChallengeKind| match kind {
         ChallengeKind::Http => has_port(80),

@@ -4,14 +4,12 @@ use super::findings::Findings;
 use crate::spec::BasicAuthSpec;
 use std::ops::RangeInclusive;
 
-/// Maximum number of users of one route.
 const USERS_MAX: usize = 1_000;
 /// The allowed costs of a hash. Each step doubles the time of a check, and 16 takes seconds.
 const COSTS: RangeInclusive<u8> = 4..=16;
 
 /// Checks that the realm and the user names fit into HTTP Basic authentication, and that each
-/// password is a bcrypt hash. `key` is the path of the route's `basic_auth` in `cluster.toml`. Each
-/// error goes to `findings` with its key and remedy.
+/// password is a bcrypt hash.
 pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
     // The realm is sent between quotes in `WWW-Authenticate`.
     let is_plain = |byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
@@ -25,7 +23,6 @@ pub(super) fn check(key: &str, auth: &BasicAuthSpec, findings: &mut Findings) {
     }
 
     let key = format!("{key}.users");
-    // Reports a number outside the range. Without a user, no client could use the route.
     findings.count(&key, auth.users.len(), 1..=USERS_MAX);
     for (user, hash) in &auth.users {
         let shown = user.escape_debug();

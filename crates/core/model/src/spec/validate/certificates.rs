@@ -9,7 +9,7 @@ const CERTIFICATES_MAX: usize = 1_000;
 
 /// Checks the names and paths of the certificate files, and that TLS ports have a source of
 /// certificates: files, or automatic orders by `[acme]`. The files are on the nodes' hosts, and are
-/// not opened here. Each error goes to `findings` with its key in `cluster.toml` and its remedy.
+/// not opened here.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("certificate", spec.certificates.len(), 0..=CERTIFICATES_MAX);
     let certificates = || spec.certificates.iter().enumerate();
@@ -35,7 +35,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         }
     }
 
-    // `speaks_tls` holds if a node has `https` addresses, or a floating IP has `tls_ports`.
     if spec.certificates.is_empty() && spec.acme.is_none() && spec.speaks_tls() {
         findings.add(
             "certificate",

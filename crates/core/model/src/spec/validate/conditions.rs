@@ -27,8 +27,7 @@ pub(super) fn check(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
 /// of their methods, headers, query parameters, paths and nested tables; other conditions do not
 /// count.
 fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findings) -> usize {
-    // The proxy compares methods exactly, so `get` would not match `GET`. `is_token` accepts an
-    // HTTP token of 1 to 64 bytes.
+    // The proxy compares methods exactly, so `get` would not match `GET`.
     for method in wanted
         .methods
         .iter()
@@ -71,8 +70,6 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
         );
     }
 
-    // `ports` selects by the port at which a request arrived. `hosts` takes names, addresses and
-    // wildcards, without a port.
     for port in &wanted.ports {
         findings.number(format!("{key}.ports"), (*port).into(), 1..=65_535);
     }
@@ -84,8 +81,6 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
         findings,
     );
 
-    // This condition asks whether a file exists under `root`, which must be an absolute path. The
-    // condition needs at least one path to try.
     if let Some(file) = &wanted.file {
         check_root(&format!("{key}.file.root"), &file.root, findings);
         check_try_files(

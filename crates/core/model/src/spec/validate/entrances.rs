@@ -104,17 +104,14 @@ fn node_problem(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Option<Problem> {
 }
 
 /// Warns of each second entrance that prefers the site of its first, or that shares its IP version
-/// with another entrance of the service. A *silent* entrance does not answer a client at all.
+/// with another entrance of the service.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let key = |field| key("floating_ip", index, &ip.name, field);
-        // An address that joins no other is not a second entrance.
         let Some(first) = spec.first_entrance(ip) else {
             continue;
         };
 
-        // The first of the sites that may own an address is its preferred one. A fixed address has
-        // only the site of its node.
         if let Some(site) = spec.owner_sites(ip).first()
             && spec.owner_sites(first).first() == Some(site)
         {
@@ -130,7 +127,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         }
 
         // Clients fall back quickly from one IP version to the other, but not reliably within one
-        // version. `other_entrances` has the first entrance and any further second ones.
+        // version.
         let has_same_version =
             |other: &FloatingIpSpec| other.address.is_ipv4() == ip.address.is_ipv4();
         if !spec.other_entrances(ip).any(has_same_version) {

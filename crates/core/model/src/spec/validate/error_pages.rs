@@ -5,14 +5,13 @@ use super::rewrites;
 use super::syntax::EDITS_MAX;
 use crate::spec::ErrorPageSpec;
 
-/// Checks that each page replaces only errors, and forms a valid response with a body. `key` is the
-/// path of the route's `error_pages` in `cluster.toml`. Each error goes to `findings` with its key
-/// and remedy. `EDITS_MAX` limits the number of pages, and separately the headers of each page.
+/// Checks that each page replaces only errors, and forms a valid response with a body. `EDITS_MAX`
+/// limits the number of pages, and separately the headers of each page.
 pub(super) fn check(key: &str, pages: &[ErrorPageSpec], findings: &mut Findings) {
     findings.count(key, pages.len(), 0..=EDITS_MAX);
     for (page, number) in pages.iter().zip(1..) {
         let key = |field: &str| format!("{key}[{number}].{field}");
-        // A pattern is a status or a class, such as `5xx`. Parsing has rejected any below 200.
+        // Parsing has rejected any status below 200.
         if page
             .on
             .iter()

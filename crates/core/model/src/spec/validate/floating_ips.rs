@@ -27,7 +27,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 /// ports or sites.
 fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mut Findings) {
     let key = |field| key("floating_ip", index, &ip.name, field);
-    // An unspecified, multicast or broadcast address identifies no single host.
     if let Some(why) = unusable(ip.address) {
         findings.add(
             key("address"),
@@ -135,7 +134,6 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
     }
 
     check_sites(spec, ip, &key("sites"), findings);
-    // The address returns to its preferred site once that has been healthy for `stable`.
     if let Failback::After(stable) = ip.failback {
         findings.duration(key("failback"), stable, SECOND..=30 * DAY);
     }
@@ -143,7 +141,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
 
 /// Checks that `block`, a network prefix, has a provider that can move it, and contains this
 /// floating IP and no other. A provider moves a block as a whole, so all its addresses have one
-/// owner. Only a provider that needs calls can move a block.
+/// owner.
 fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(block) = ip.block else { return };
     if !ip.provider.needs_calls() {
@@ -217,8 +215,7 @@ fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &
     }
 }
 
-/// Checks `probe_target`: a server beyond the router, to which each candidate connects to test its
-/// own path to the clients.
+/// Checks `probe_target`.
 fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(target) = ip.probe_target else {
         return;
@@ -327,8 +324,7 @@ fn on_one_machine(nodes: &[&NodeSpec]) -> bool {
 }
 
 /// Warns of an address that may get two owners, that no node can probe from outside, or that cannot
-/// fail over. Also warns of a gateway that forwarded *media*, the meetings' audio and video, would
-/// bypass.
+/// fail over. Also warns of a gateway that forwarded media would bypass.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let candidates: Vec<_> = spec.candidates(ip).collect();
@@ -350,9 +346,8 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
-        // With `media.forward`, the owner forwards media to the instances, the servers that host
-        // the meetings. Their replies are routed before they get the floating IP as their source,
-        // so the gateway's routing rule misses them.
+        // The instances' replies are routed before they get the floating IP as their source, so the
+        // gateway's routing rule misses them.
         if ip.gateway.is_some() && spec.media.forward {
             findings.add(
                 key("floating_ip", index, &ip.name, "gateway"),

@@ -121,7 +121,6 @@ fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
 /// floating IPs on a real network, and numeric addresses of one IP version. The caller has checked
 /// that `media.forward` is set.
 fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
-    // The provider `loopback` moves an address within one machine, for the demo and for tests.
     if let Some(ip) = spec
         .floating_ips
         .iter()
@@ -137,7 +136,6 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    // An upstream of plain TCP is no instance, and gets no media.
     for (index, upstream) in spec
         .upstreams
         .iter()

@@ -7,8 +7,6 @@ use std::net::SocketAddr;
 /// Checks each node, and the rules across nodes: unique identities, at least one voter, and at
 /// least one possible owner.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
-    // `NODES` is the allowed range of the count. `unique` reports each repeated value at its path,
-    // which `key` writes as in `node[2] (gra-2).id`.
     findings.count("node", spec.nodes.len(), NODES);
     let nodes = || spec.nodes.iter().enumerate();
     unique(
@@ -88,7 +86,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 }
 
 /// Checks one node's id and addresses, that its kind suits its site, and that a provider can route
-/// to it where needed. `index` is the node's position in the file.
+/// to it where needed.
 fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut Findings) {
     let key = |field| key("node", index, &node.name, field);
     // In messages between nodes, 0 can stand for a missing node id.
@@ -122,8 +120,7 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
         Some(_) => {}
     }
 
-    // `needs_calls` holds if the hosting provider moves the address on request. That request names
-    // the target server, so every candidate needs a `provider_server`.
+    // A provider call names the target server, so every candidate needs a `provider_server`.
     let mut routed = spec
         .floating_ips
         .iter()
@@ -165,8 +162,7 @@ fn check_address(key: &str, address: SocketAddr, findings: &mut Findings) {
     if address.port() == 0 {
         findings.add(key, "port 0 means any port", "write the port, 1 to 65535");
     }
-    // `unusable` rejects unspecified, multicast and broadcast addresses. A listener on every
-    // address would also answer for floating IPs that another node owns.
+    // A listener on every address would also answer for floating IPs that another node owns.
     if let Some(why) = unusable(address.ip()) {
         findings.add(
             key,

@@ -144,8 +144,7 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
 
     let most = upstreams_per_site.values().max().copied().unwrap_or(0);
 
-    // A site needs `healthy_upstreams_min` healthy upstreams to take over a floating IP. Only HTTP
-    // upstreams count for a site's health, and a cluster without any is exempt.
+    // Only HTTP upstreams count for a site's health, and a cluster without any is exempt.
     if most > 0 && u64::from(policy.healthy_upstreams_min) > most {
         findings.add(
             "policy.healthy_upstreams_min",
@@ -169,13 +168,11 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
         SECOND..=30 * DAY,
     );
 
-    // A planned move of a floating IP waits this long for requests in flight at the old owner.
     findings.duration(
         "policy.drain_timeout",
         policy.drain_timeout,
         Duration::ZERO..=HOUR,
     );
-    // `twinsite pause` suspends automatic failover for this long, unless it is given a duration.
     findings.duration(
         "policy.pause_default",
         policy.pause_default,
@@ -185,9 +182,6 @@ fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings
 
 /// Checks that the limits and timeouts of `[proxy]`, and the lengths of its lists of network
 /// prefixes, are within their ranges.
-///
-/// A *head* is the start line and headers of an HTTP message. `keep_alive_timeout` and
-/// `connections_max` apply to each node's client connections.
 fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
     findings.number(
         "proxy.head_bytes_max",
@@ -223,9 +217,8 @@ fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
         }
     }
 
-    // This share of requests may be retried. The limit keeps retries from doubling the load.
+    // The limit keeps retries from doubling the load.
     findings.number("proxy.retry_percent", proxy.retry_percent.into(), 0..=100);
-    // Each core keeps up to this many idle connections to an upstream for reuse.
     findings.number(
         "proxy.idle_per_upstream_max",
         proxy.idle_per_upstream_max.into(),
@@ -234,10 +227,8 @@ fn check_proxy(proxy: &ProxySpec, findings: &mut Findings) {
 }
 
 /// Warns of valid settings that disable a protection: automatic failover, its limit, or the check
-/// of client addresses. A peer in `trusted_proxies` may state the client's address in
-/// `X-Forwarded-For`, and a peer in `proxy_protocol_from` in a PROXY header.
+/// of client addresses.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
-    // With `observe_only`, the cluster logs its decisions and does not act on them.
     if spec.policy.observe_only {
         findings.add(
             "policy.observe_only",

@@ -29,9 +29,6 @@ pub fn probe_path(target: &str) -> Result<(), &'static str> {
 /// Checks the probe settings at the key `table`: `[health]`, or an upstream's `health`, which
 /// overrides it. `probe` has only the settings written there. `kind` is the kind that applies, and
 /// may be inherited.
-///
-/// `host` is the request's `Host` header, and `port` replaces the upstream's own port. `status`
-/// lists the codes that count as healthy; an empty list leaves the inherited or default codes.
 pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findings: &mut Findings) {
     let key = |field: &str| format!("{table}.{field}");
     if let Some(Err(problem)) = probe.path.as_deref().map(probe_path) {

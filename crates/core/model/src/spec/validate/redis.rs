@@ -10,8 +10,7 @@ const SERVERS_MAX: usize = 5;
 /// Maximum number of Sentinels.
 const SENTINELS_MAX: usize = 9;
 
-/// Checks `[redis]`. The section may name at most one source: an external server by URL, external
-/// servers that Redis Sentinel supervises, or servers that the cluster manages on its nodes' hosts.
+/// Checks that `[redis]` names at most one source: a URL, Sentinels, or managed servers.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     let redis = &spec.redis;
     if let Some(url) = &redis.url {
@@ -55,11 +54,9 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         }
     }
 
-    // `serve_stale` is the time for which cached sessions are served while Redis is unavailable.
     if let Some(serve_stale) = redis.serve_stale {
         findings.duration("redis.serve_stale", serve_stale, MINUTE..=24 * 60 * MINUTE);
     }
-    // While there is no primary, a command waits for `timeout` and then gets an error.
     findings.duration("redis.timeout", redis.timeout, SECOND / 2..=MINUTE);
     if redis.servers.len() > SERVERS_MAX {
         let problem = format!(
@@ -79,7 +76,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 
     for (index, server) in servers() {
         let node = spec.node_named(&server.node);
-        // Every kind of node serves traffic except a witness, which only votes.
         if node.is_none_or(|node| !node.kind.serves()) {
             findings.add(
                 key(index, server, "node"),

@@ -41,7 +41,6 @@ pub(super) fn check_rewrites(key: &str, rewrites: &[RewriteSpec], findings: &mut
                     "write the text, or remove the rewrite",
                 );
             }
-            // This rewrite takes the first of `paths` that exists below the directory `root`.
             Some(RewriteAction::TryFiles(root, paths)) => {
                 check_root(&format!("{key}.root"), root, findings);
                 check_try_files(&format!("{key}.try_files"), paths, 1, findings);
@@ -50,7 +49,6 @@ pub(super) fn check_rewrites(key: &str, rewrites: &[RewriteSpec], findings: &mut
             Some(_) => {}
         }
 
-        // `limit` is the maximum number of replacements by `find` or `regex`.
         if let Some(limit) = rewrite.limit {
             findings.number(format!("{key}.limit"), limit.into(), 1..=65_535);
         }
@@ -111,8 +109,7 @@ pub(super) fn check_try_files(key: &str, paths: &[Template], min: usize, finding
 }
 
 /// Checks a route's settings for static files. `try_files` may be empty, because the request's own
-/// path is then served. `index` names the files that answer for a directory, and `hide` those that
-/// get a 404. Neither may lead out of its directory.
+/// path is then served. Neither `index` nor `hide` may lead out of its directory.
 pub(super) fn check_files(key: &str, files: &FilesSpec, findings: &mut Findings) {
     check_root(&format!("{key}.root"), &files.root, findings);
     check_try_files(&format!("{key}.try_files"), &files.try_files, 0, findings);

@@ -29,8 +29,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 }
 
 /// Reports the errors of one `[[route]]`: conditions, destination, passwords, error pages, header
-/// changes, compression, rooms and timeouts. The checks below get `key`, which turns a field's name
-/// into its path in `cluster.toml`.
+/// changes, compression, rooms and timeouts.
 fn check_route(
     index: usize,
     route: &RouteSpec,
@@ -74,8 +73,7 @@ fn check_route(
     super::error_pages::check(&key("error_pages"), &route.error_pages, findings);
     check_direct_response(&key, route, findings);
 
-    // All kinds of edit share one limit per direction. `default` sets a header only if it is
-    // absent.
+    // All kinds of edit share one limit per direction.
     for (field, edits) in [
         ("request_headers", &route.request_headers),
         ("response_headers", &route.response_headers),
@@ -108,8 +106,7 @@ fn check_route(
         );
     }
 
-    // `room_query` is the query parameter that names the room. The allowed characters are those
-    // that need no percent-encoding (RFC 3986 section 2.3).
+    // The allowed characters are those that need no percent-encoding (RFC 3986 section 2.3).
     if let Some(parameter) = &route.room_query {
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'~');
         if !(1..=64).contains(&parameter.len()) || !parameter.bytes().all(plain) {
@@ -141,7 +138,6 @@ fn check_route(
         route.body_idle_timeout,
         10 * MS..=HOUR,
     );
-    // A tunnel is an upgraded connection, such as a WebSocket.
     findings.duration(
         key("tunnel_idle_timeout"),
         route.tunnel_idle_timeout,
@@ -226,9 +222,8 @@ fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &
         );
     }
 
-    // `{re.N}` needs a group of a `path_regex` that has matched. `required_tables` returns `match`
-    // and the tables under its `all`, but none under `not`. A group in any of their expressions
-    // passes this check. `captures_len` includes group 0, the whole match.
+    // `{re.N}` needs a group of a `path_regex` that has matched. `captures_len` includes group 0,
+    // the whole match.
     let regexes = route
         .matches
         .required_tables()
@@ -258,8 +253,7 @@ fn check_variables(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &
 /// Checks the protocols to which clients may upgrade, the text that `ip_hash` hashes in place of
 /// the client's address, and the criteria for ejection.
 ///
-/// A response counts towards ejection if its status is in `eject_status`, or if its head takes
-/// longer than `eject_latency`. The lists here reuse `EDITS_MAX`, the limit for header changes.
+/// The lists here reuse `EDITS_MAX`, the limit for header changes.
 fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
     findings.count(&key("upgrades"), route.upgrades.len(), 0..=EDITS_MAX);
     for protocol in &route.upgrades {
@@ -479,7 +473,7 @@ fn warn_of_idle_keys(
     route: &RouteSpec,
     findings: &mut Findings,
 ) {
-    // Nodes listen at the floating IPs and at their own addresses. `ports` includes `tls_ports`.
+    // `ports` includes `tls_ports`.
     let is_served = |port: u16| {
         spec.floating_ips.iter().any(|ip| ip.ports.contains(&port))
             || spec

@@ -9,7 +9,6 @@ use std::net::IpAddr;
 /// announces. A plain web service has `media.enabled = false`, and may neither announce nor forward
 /// media.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
-    // `SITES` is the allowed range of the count. `unique` reports each repeated value.
     findings.count("site", spec.sites.len(), SITES);
     let sites = || spec.sites.iter().enumerate();
     unique(
@@ -29,8 +28,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings,
     );
 
-    // With `media.forward`, a floating IP's owner passes traffic on an instance's ports to that
-    // instance, on any host.
     if spec.media.forward && !spec.media.enabled {
         findings.add(
             "media.forward",
@@ -74,8 +71,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                 "write the public address that they announce for media",
             ),
             Some(address) => {
-                // The address must always lead to this site. `unusable` rejects unspecified,
-                // multicast and broadcast addresses, and a floating IP may move to another site.
+                // The address must always lead to this site, and a floating IP may move to another.
                 if let Some(why) = unusable(address) {
                     findings.add(
                         announced_key,
@@ -92,7 +88,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             None => {}
         }
 
-        // This is a host name for `announced_ip`, which the instances announce in its place.
         if let Some(name) = &site.announced_name {
             let place = key("site", index, &site.name, "announced_name");
             if site.announced_ip.is_none() {
@@ -120,8 +115,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             );
         }
 
-        // A floating IP with `joins` is a second address for another one's service, and carries no
-        // media. `first_entrances` returns the floating IPs without `joins`.
         let may_own = spec
             .first_entrances()
             .any(|ip| spec.owner_sites(ip).contains(&&site.name));

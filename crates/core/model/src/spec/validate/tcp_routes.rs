@@ -31,7 +31,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 
     for (index, route) in routes() {
         let key = |field| key("tcp_route", index, &route.name, field);
-        // Server names have the syntax of an HTTP route's hosts, including wildcards.
         check_hosts(&key("server_names"), &route.server_names, findings);
         findings.count(
             &key("client_ips"),
@@ -95,8 +94,7 @@ fn listeners(spec: &ClusterSpec, port: u16) -> BTreeSet<bool> {
 }
 
 /// Returns why a route does not suit the listeners at its port, as field, problem and remedy. A
-/// route opens no port itself, but uses those of the floating IPs and the nodes. Its key `tls` says
-/// whether TLS ends at the node or at the upstream.
+/// route opens no port itself, but uses those of the floating IPs and the nodes.
 fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
     let port = route.port;
     let uses_tls = listeners(spec, port);

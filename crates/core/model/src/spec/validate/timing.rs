@@ -4,8 +4,7 @@ use super::findings::{Findings, MINUTE, MS};
 use crate::spec::{ClusterSpec, HumanDuration};
 
 /// Checks the range of each value in `[timing]`, and then the inequalities between the profile's
-/// timings with those overrides. Each inequality requires `low < high`, and carries its own text
-/// and reason.
+/// timings with those overrides.
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     // The list may already contain errors from other sections.
     let earlier_findings = findings.0.len();

@@ -95,7 +95,6 @@ fn check_upstream(
         Some(_) => {}
     }
 
-    // The limit on concurrent requests and tunnels from each node.
     if let Some(max) = upstream.connections_max {
         findings.number(key("connections_max"), max.into(), 1..=1_000_000);
     }
@@ -132,8 +131,7 @@ fn check_upstream(
         findings,
     );
 
-    // A meeting server receives audio and video at its `media_ports`. `keep_alive_timeout` limits
-    // the reuse of idle HTTP connections. Both apply only to HTTP upstreams.
+    // Both keys apply only to HTTP upstreams.
     if upstream.is_tcp()
         && (upstream.media_ports.is_some() || upstream.keep_alive_timeout.is_some())
     {
@@ -145,7 +143,6 @@ fn check_upstream(
         );
     }
 
-    // The weight is the upstream's relative share of the requests within its site.
     findings.number(key("weight"), upstream.weight.into(), 1..=1_000);
     if !upstream.tls.is_default() && !upstream.uses_tls() {
         findings.add(
@@ -245,7 +242,6 @@ fn check_dynamic(
 /// Warns of a probe interval that cannot be met, addresses that differ only in case, and missing or
 /// unverified TLS.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
-    // `interval_for` lengthens the configured interval if the probes would exceed their rate limit.
     let interval = HumanDuration(spec.health.interval_for(spec.upstreams.len()));
     if interval != spec.health.interval {
         findings.add(

@@ -39,9 +39,8 @@ fn count_regexes(value: &Value) -> usize {
     }
 }
 
-/// Returns an error for the first list or text within `value` that is too long. `value` is a part
-/// of the specification as JSON. `key` is its path, such as `route[1].hosts`, and is empty for the
-/// whole. Positions in a path count from 1.
+/// Returns an error for the first list or text within `value` that is too long. `key` is its path,
+/// such as `route[1].hosts`, and is empty for the whole. Positions in a path count from 1.
 pub(crate) fn oversized(key: &str, value: &Value) -> Option<Finding> {
     let finding = |problem, remedy| {
         Some(Finding {

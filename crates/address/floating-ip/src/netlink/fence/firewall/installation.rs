@@ -91,8 +91,6 @@ impl Firewall {
         // The node consults this note to remove the rules of an address that it no longer manages.
         note_installation(&self.name, self.address);
 
-        // The new rules contain no deadline, so the one cached under this address's `key` is
-        // obsolete.
         rule_set.deadlines.remove(&self.key);
         // The record lets a later `Firewall` for this address reuse the tables.
         let interface = self.interface.clone();

@@ -74,8 +74,7 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
     // The lock keeps other threads from installing an address's first rules during the removal.
     let _installing = INSTALLING.lock();
 
-    // The rules must stay while a holder has the address, because the holder may freeze.
-    // `is_leased` recognises a holder's address by its host prefix and finite lifetime. The call
+    // The rules must stay while a holder has the address, because the holder may freeze. The call
     // searches all interfaces, so `lo` is only a placeholder.
     if AddressHandle::open(address, "lo")?.is_leased()? {
         return Ok(false);
@@ -142,8 +141,6 @@ fn removals(
         .filter(is_candidate)
     {
         let rules = nftables::labels(socket, family, table)?;
-        // An entry rule is a base chain's jump to the address's own chains. In a shared table,
-        // `owns_chain` recognises those chains by the suffix of their names.
         let is_entry_rule = |rule: &RuleLabel| rule.gated_address() == Some(address);
         let is_of_address =
             |rule: &RuleLabel| is_entry_rule(rule) || shared.owns_chain(&rule.chain);

@@ -17,8 +17,7 @@ const SECOND_LEVELS: [&str; 9] = ["ac", "co", "com", "edu", "gov", "ne", "net", 
 /// Warns of orders that Let's Encrypt would reject, if it is one of the authorities.
 ///
 /// `certificates` has all that the cluster orders. `acme.certificates` has only those that the
-/// operator lists, and no others can have several names. A *profile* is a kind of certificate that
-/// the authority offers.
+/// operator lists, and no others can have several names.
 pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings: &mut Findings) {
     let mut authorities = acme.authorities();
     authorities.retain(|authority| authority.directory.contains(".api.letsencrypt.org/"));
@@ -33,7 +32,6 @@ pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings
 
     for (index, certificate) in acme.certificates.iter().enumerate() {
         let key = format!("acme.certificate[{}].hosts", index + 1);
-        // `HostNames` gives the names as an order has them: in lower case, and without duplicates.
         let hosts = HostNames::new(&certificate.hosts).to_vec();
         if hosts.len() > SMALL_PROFILE_HOSTS_MAX
             && let Some(profile) = small_profile
@@ -59,7 +57,7 @@ pub(super) fn warn(acme: &AcmeSpec, certificates: &BTreeSet<HostNames>, findings
         }
     }
 
-    // `LETS_ENCRYPT` is the production service. The staging service has higher limits.
+    // The staging service has higher limits.
     if authorities
         .iter()
         .any(|authority| authority.directory == LETS_ENCRYPT)
