@@ -45,7 +45,6 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
 
     telemetry::start(log);
 
-    // In a test cluster, this process exits when its input closes, so as not to outlive its parent.
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
     let _instance_lock = acquire_instance_lock(&loaded.node.data)?;
     let system = |what| move |source| NodeError::System { what, source };
@@ -93,7 +92,6 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
 /// host's `cluster.toml`.
 fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, NodeError> {
     let file = loaded.node.cluster_file.clone();
-    // The socket for the link to this host's node. Clients use another one.
     let socket = redis_protocol::socket(&loaded.node.data);
     let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
     let settings =
@@ -110,9 +108,7 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
         );
     }
 
-    // Permits expire by the boot clock, which keeps counting during suspend. Without a primary, a
-    // command waits for up to `patience`, and cached replies are served up to the age
-    // `serve_stale`.
+    // Permits expire by the boot clock, which keeps counting during suspend.
     let mut options = RedisEndpointOptions::new(TokioRuntime::boot_now);
     options.timeout = settings.patience;
     options.serve_stale = settings.serve_stale;
@@ -125,13 +121,9 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
     let handle = endpoint.clone();
     tokio::task::spawn_local(async move {
         tokio::join!(
-            // Gets permits from this host's node.
             node_link::run(&socket, &router, &endpoint),
-            // Asks the voting nodes for a permit while a renewal is overdue.
             renew_from_peers::<TokioRuntime>(&router),
-            // Applies changes of the committed settings.
             router.follow_settings(&endpoint),
-            // Polls the Sentinels, if the settings name any.
             router.follow_sentinels(),
         )
     });

@@ -84,9 +84,8 @@ pub(crate) struct Exchange {
     pub(crate) route: usize,
     pub(crate) request: UpstreamRequest,
     pub(crate) began: Instant,
-    /// The request's counters and its access log entry. They pass to the response's body.
+    /// The request's counters and its access log entry.
     pub(crate) guards: ResponseGuards,
-    /// The last step of every response: counts it, edits its headers and compresses it.
     pub(crate) finish: ResponseFinalizer,
     /// Whether the current attempt has already counted as a failure of its upstream.
     pub(crate) has_failed: Cell<bool>,
@@ -516,7 +515,6 @@ impl Exchange {
             self.request.client_upgrade.is_some() || upstream.target.proxy_protocol.is_some();
         loop {
             let connection = if needs_new_connection {
-                // `Upgrade` forces HTTP/1.1, even if the upstream also speaks HTTP/2.
                 let purpose = if self.request.client_upgrade.is_some() {
                     Purpose::Upgrade
                 } else {
@@ -695,8 +693,7 @@ impl Exchange {
         // copying once hyper has sent the 101 response that is returned here.
         tunnel.inherit_slot(self.guards.upstream.as_mut());
         tokio::task::spawn_local(tunnel.run(client, connection));
-        // Of the hop-by-hop headers, the response keeps those of the upgrade. Its body has no
-        // connection, because the tunnel has taken it.
+        // The body has no connection, because the tunnel has taken it.
         headers::prepare_response(response.headers_mut(), true);
         Ok(UpstreamResult::Answered(UpstreamResponse {
             response,

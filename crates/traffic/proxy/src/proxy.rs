@@ -67,19 +67,13 @@ struct Inner {
     failures: broadcast::Sender<UpstreamName>,
     /// The request results of all cores, for the alarm about failing clients.
     outcomes: Arc<OutcomeMonitor>,
-    /// This node's tunnels, by room.
     live: Arc<LiveRooms>,
-    /// The upstream of each Socket.IO session that this node knows.
     sids: Arc<SidTable>,
-    /// Checks the passwords of HTTP Basic authentication, and remembers recent successes.
     passwords: Arc<PasswordChecker>,
-    /// The certificates and session tickets for TLS towards clients.
     tls: Arc<Tls>,
-    /// The request counters of each route and upstream.
     stats: TableStats,
     /// The connections opened and closed at floating IPs, of which the next owner must learn.
     connections: Arc<ConnectionTracker>,
-    /// The time of the newest client at each port of a floating IP, as evidence of reachability.
     clients: LastClients,
     /// Duplicates of all cores' listeners at the node's own addresses. Shutdown uses them to make
     /// all listeners refuse new connections together.
@@ -88,7 +82,6 @@ struct Inner {
     accept_stop: CancellationToken,
     /// The listeners at the node's own addresses that are still open.
     open: TaskTracker,
-    /// Cancelled to end the worker threads.
     stop: CancellationToken,
 }
 
@@ -125,7 +118,6 @@ impl Proxy {
             .map(|(_, listener)| listener.try_clone());
         let address_listeners = address_listeners.collect::<Result<Vec<_>, _>>()?;
 
-        // `key_directory` has the private keys of the certificates that the cluster orders itself.
         let tls = Arc::new(Tls::start(options.key_directory.clone())?);
         let start_log = |path: &PathBuf| {
             AccessLog::start(path).map_err(|source| ProxyError::AccessLog {

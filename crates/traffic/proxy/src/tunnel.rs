@@ -275,10 +275,7 @@ impl Tunnel {
                         why = end_requested(self.live.as_ref(), session.as_deref_mut()) => {
                             Event::Ended(why)
                         }
-                        // A full node revokes a connection's permit to make room for another
-                        // client.
                         () = self.guard.permit.share.revoked() => Event::Ended(EndReason::Evicted),
-                        // The client's buffered data takes too much memory.
                         () = self.memory.exceeded() => Event::Ended(EndReason::Evicted),
                         () = sleep_until(wake_at) => Event::Timer,
                     }

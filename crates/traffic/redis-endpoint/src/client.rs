@@ -96,8 +96,8 @@ impl Client {
                 continue;
             }
 
-            // The outbox wakes this task when there is data to write. While no command is read, it
-            // must also do so when the backlog shrinks, so that the task can resume reading or end.
+            // While no command is read, the outbox must also wake this task when the backlog
+            // shrinks, so that the task can resume reading or end.
             let awaits_replies = self.ended || !self.may_read_commands();
             self.outbox.register_waker(cx.waker(), awaits_replies);
 
@@ -246,8 +246,7 @@ impl Client {
             batch.bytes += length;
             batch.commands += 1;
 
-            // The optional stale cache keeps `GET` replies for times without a server. It inspects
-            // single commands, which rules out batches.
+            // The stale cache inspects single commands, which rules out batches.
             if self.dispatcher.server.has_stale_cache() || batch.bytes >= BATCH_BYTES {
                 self.submit_batch(batch);
             }

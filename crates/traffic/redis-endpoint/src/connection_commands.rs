@@ -137,8 +137,7 @@ impl ClientSession {
             3
         };
 
-        // The seven keys are server, version, proto, id, mode, role and modules. `map` gives only
-        // the header, which in version 2 is that of a flat array. `bulk` encodes one string.
+        // The seven keys are server, version, proto, id, mode, role and modules.
         let mut answer = self.protocol.map(7).into_bytes();
         for word in ["server", "redis", "version", VERSION, "proto"] {
             answer.extend(bulk(word.as_bytes()));

@@ -179,14 +179,10 @@ impl Dispatcher {
         self.answer(reply);
     }
 
-    /// Handles one command that is not part of a batch. A *batch* is a run of repeatable commands,
-    /// which the caller submits directly to `server` as one request.
+    /// Handles one command that is not part of a batch.
     ///
     /// The command is answered here, queued in the open transaction, or sent to the server. The
     /// order of the arms matters: those before `_ if is_subscribed` also apply in subscriber mode.
-    ///
-    /// An ordinary command is `Repeatable` if it may be resent after a disconnect, and otherwise
-    /// `Once`. A `Local` one concerns the client's own connection.
     ///
     /// The caller must hold the command back while `must_wait` is true, and must check
     /// `session.must_close` afterwards. The command's timeout runs from `received_at`.
@@ -201,8 +197,6 @@ impl Dispatcher {
 
         match (class, &mut self.transaction) {
             (Nothing, _) => {}
-            // The argument at index `at` is the script. Once that is kept, the command is an
-            // ordinary one.
             (DefinesScript { at, once }, _) => {
                 if let Some(text) = CommandArguments::of(&message).nth(at) {
                     self.keep_script(text);
@@ -271,7 +265,6 @@ impl Dispatcher {
                 self.server
                     .submit(Request::publish(message, received_at, &self.outbox));
             }
-            // The request has one command, and so reserves one reply in the outbox.
             (Repeatable | Once, None) => self.server.submit(Request::new(
                 message,
                 1,

@@ -83,7 +83,6 @@ pub(crate) async fn handshake(
     if database != 0 {
         commands.push(vec![b"SELECT", database_text.as_bytes()]);
     }
-    // The name identifies this connection in the server's `CLIENT LIST`.
     commands.push(vec![b"CLIENT", b"SETNAME", b"twinsite-endpoint"]);
     commands.push(vec![b"CLIENT", b"INFO"]);
     if let Some(ClientIdentity { id, address }) = kill {
@@ -117,7 +116,6 @@ pub(crate) async fn handshake(
     let mut scanner = Scanner::of_answers();
     let mut greeting = Greeting::default();
     for words in &commands {
-        // `scan` returns the length of the first reply, or `None` while that reply is incomplete.
         let end = loop {
             if let Some(end) = scanner
                 .scan(&input)

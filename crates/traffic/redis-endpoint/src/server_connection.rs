@@ -380,7 +380,6 @@ impl ServerConnection {
         must_be_primary: bool,
         kill: Option<&ClientIdentity>,
     ) -> Result<(RedisStream, Greeting), StoreDownReason> {
-        // `connect` applies the server's own `connect_timeout`.
         let mut stream = server.connect().await?;
 
         // The handshake loads the clients' Lua scripts, because Redis does not replicate them.

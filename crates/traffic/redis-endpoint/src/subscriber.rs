@@ -115,9 +115,6 @@ impl Subscriber {
     ///
     /// If no server answers within the command timeout, `confirm_overdue` confirms it anyway. The
     /// confirmations of all its names share one place.
-    ///
-    /// `message` is the client's encoded command: the command's name, then the names to subscribe
-    /// to. `kind` says whether these are channels, patterns or shard channels.
     pub(crate) fn subscribe(&self, kind: ChannelKind, message: &[u8]) {
         let state = &self.state;
         let names = CommandArguments::of(message).skip(1).collect::<Vec<_>>();
@@ -318,7 +315,6 @@ impl SubscriberState {
                         return why;
                     }
                 }
-                // The next iteration writes the queued commands.
                 () = self.has_outgoing.notified() => {}
                 _ = ticks.tick() => match last_read.elapsed() {
                     // The server is not read meanwhile, so its silence means nothing.
@@ -366,7 +362,6 @@ impl SubscriberState {
         scanner: &mut Scanner,
         is_restored: &mut bool,
     ) -> Result<(), StoreDownReason> {
-        // `scan` returns the length of the first reply, or `None` while that reply is incomplete.
         while let Some(length) = scanner.scan(input).map_err(|_| StoreDownReason::Protocol)? {
             let reply = &mut input[..length];
             match parse(reply) {

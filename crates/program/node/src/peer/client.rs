@@ -113,7 +113,6 @@ struct Inner {
     removed: AtomicBool,
     /// The node's consensus, whose header goes with every call.
     raft: OnceLock<Raft>,
-    /// Translates a node's agreed address into the one that this host dials, such as across a NAT.
     dial: DialMap,
     addresses: ArcSwap<BTreeMap<NodeId, SocketAddr>>,
     connections: Mutex<BTreeMap<(NodeId, CallPriority), Connection>>,

@@ -33,16 +33,8 @@ use twinsite_model::{
 
 /// Converts a node's periodic report to the leader.
 ///
-/// `sequence` lets the leader ignore an older report of the same incarnation. `format_max` is the
-/// newest data format that the node reads, and `applied` the revision of its replicated state.
-/// `not_ready` says why the node cannot take an address. A `draining` node is stopping or being
-/// emptied, and must get none. `faults` lists lesser problems.
-///
-/// `store` tells whether the node reaches the session store, and `peers_heard` which nodes it
-/// reaches. `site_reachable` tells whether any upstream of its site accepts connections. The
-/// `unannounced` instances announce no valid address. The `rooms_in_use` must not expire from the
-/// embedded store. Both times of `quorum_gap` are ages, and `ended` is zero while the node still
-/// knows of no quorum.
+/// Both times of `quorum_gap` are ages, and `ended` is zero while the node still knows of no
+/// quorum.
 pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
     let (store, store_detail) = match report.store {
         StoreView::Embedded => (pb::StoreState::Embedded, String::new()),
@@ -86,7 +78,6 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
             .flatten()
             .map(vote_to_pb)
             .collect(),
-        // These two lists replace or remove single votes.
         changed_upstreams: votes.into_iter().map(vote_to_pb).collect(),
         withdrawn_upstreams: withdrawn.into_iter().map(String::from).collect(),
         addresses: addresses.collect(),
@@ -107,18 +98,11 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
             .collect(),
         rooms: report.load.rooms,
         tunnels: report.load.tunnels,
-        // Running requests at floating IPs, such as downloads.
         streams: report.load.streams,
-        // Tunnels whose forwarded media would not follow a move of the address.
         stranded_tunnels: report.load.stranded_tunnels,
-        // Connections kept from before a move or reload.
         carried: report.load.carried,
-        // Whether the node can keep connections through a planned move, and relay those of others.
         relays: report.load.relays,
-        // Whether another program uses the addresses on this host.
         has_program: report.load.has_program,
-        // Probes may fail at a node that is near its connection limit (`full`) or heavily loaded
-        // (`busy`).
         full: report.load.is_full,
         busy: report.load.is_busy,
         quorum_gap: report.quorum_gap.map(|gap| pb::ReportedQuorumGap {
@@ -140,15 +124,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
     }
 }
 
-/// Converts a node's observations of one floating IP. `outside` is the result of its probe of the
-/// address.
-///
-/// `held` is the token under which the node serves the address, and `drained` the token whose
-/// traffic has ended. `unable` gives the reason why the node could not serve the address now.
-///
-/// `provider` tells whether the node could move the address at its provider, and is absent without
-/// credentials. `media` counts the instances that media probes reach through the address, and lists
-/// failures. `last_clients` is the time since the last accepted client, for each port.
+/// Converts a node's observations of one floating IP.
 fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddress {
     let paths = Some(paths_to_pb(&view));
     let (outside_node, outside_token, outside_silent, silent_port) = match view.outside {
@@ -202,16 +178,7 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
 }
 
 /// Converts a node's view of the managed Redis: its host's endpoint and server, and its access to
-/// each server. Only a primary has a number of `replicas`.
-///
-/// A token here identifies a primary. A replica is `linked` while connected to a primary, and
-/// `silence` bounds the time since their last contact. `progress` states that the server has all
-/// writes of one primary that are older than `behind`. `offset` is the replication offset, `keys`
-/// the number of keys, and `age` the time since this observation.
-///
-/// `endpoint_waits` means that no server responds to the endpoint. `endpoint_silent` means that the
-/// host should run an endpoint, but none reports to the node. The leader uses these views to choose
-/// and replace the primary.
+/// each server.
 fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
     // `Stopped` confirms that the endpoint no longer uses the primaries up to this token.
     let stopped = match view.endpoint {
@@ -365,15 +332,7 @@ const fn call_outcome(end: pb::ReportedErrandEnd) -> Option<ProviderCallOutcome>
     }
 }
 
-/// Converts the response to a report. It carries the leader's findings that all nodes act on.
-///
-/// `leads` tells whether the responding node is the leader. `quorum_age` is the time since a quorum
-/// confirmed that, if the confirmation was recent.
-///
-/// `views` has the newest routing of each address. `routes` has the target nodes, except where a
-/// routing has expired or may still be changing. Owners should advertise the `unreached` addresses
-/// again, because probes of them fail. `alarms` counts the raised alarms of each name, and the next
-/// leader begins with them.
+/// Converts the response to a report. It carries the leader's conclusions that all nodes act on.
 pub(super) fn report_ack_to_pb(ack: ReportAck) -> pb::ReportResponse {
     let ProviderDigest {
         routes,
@@ -417,8 +376,8 @@ pub(super) fn report_ack_to_pb(ack: ReportAck) -> pb::ReportResponse {
     message
 }
 
-/// Parses the response to this node's report; `report_ack_to_pb` explains the fields. An invalid
-/// name of an address or an overlong list rejects the whole response.
+/// Parses the response to this node's report. An invalid name of an address or an overlong list
+/// rejects the whole response.
 pub(super) fn report_ack(message: pb::ReportResponse) -> Result<ReportAck, MalformedMessage> {
     if message
         .routes
@@ -616,7 +575,6 @@ fn address(
             port: message.silent_port.map(port_number).transpose()?,
             detail,
         }),
-        // The node reports no complete probe result.
         _ => None,
     };
 
@@ -639,7 +597,6 @@ fn address(
         last_clients: clients(&message.last_clients)?,
         ..FloatingIpView::default()
     };
-    // `with_paths` fills the remaining fields: the path to clients, further probes and traffic.
     Ok((ip_name(message.ip)?, with_paths(view, message.paths)?))
 }
 

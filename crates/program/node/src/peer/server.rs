@@ -63,7 +63,7 @@ fn is_session_command(command: &Command) -> bool {
 
 /// Whether a serving node may propose this command through the leader.
 ///
-/// The `issuer` is the node that orders certificates. No node may act in another's name.
+/// No node may act in another's name.
 fn may_forward(command: &Command, caller: NodeId) -> bool {
     match command {
         Command::Acme(
@@ -288,7 +288,6 @@ impl NodeService for NodePeerService {
         let by = node_as_author(self.raft().state().node_name(caller));
         let proposal = Proposal {
             by,
-            // This constructor leaves the request id and the preconditions empty.
             ..Proposal::by_controller(at, command)
         };
 

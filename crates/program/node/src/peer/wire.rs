@@ -302,14 +302,9 @@ pub(super) fn gossip(
 }
 
 /// Converts an update of the list of client connections at a floating IP, which the wire calls a
-/// roll. The update has either changes with a checksum (`sum`), or one part of a snapshot.
-///
-/// Changes are numbered, and a batch follows change `from`. `open` tells an opened connection from
-/// a closed one, and `sum` covers the whole list after the batch. A snapshot began at change `at`,
-/// and its part `number` was read at change `until`. `last` marks the final part.
+/// roll.
 ///
 /// The owner replicates the list so that the next owner can reset these connections after a crash.
-/// `token` names the ownership under which the connections were accepted.
 pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
     use pb::call_roll_request::Piece as Pb;
 
@@ -357,7 +352,6 @@ pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
 pub(super) fn sync_message(message: pb::CallRollRequest) -> Result<SyncMessage, MalformedMessage> {
     use pb::call_roll_request::Piece as Pb;
 
-    // `PIECE_MAX` is the maximum number of connections in one message.
     let too_long = |length: usize| length > PIECE_MAX;
     let piece = match message
         .piece
@@ -497,7 +491,6 @@ pub(super) fn applied(
                 });
             }
 
-            // A pin's version is the revision (log index) at which the room was placed.
             let placed = Some(Revision(pin.version));
             Ok(Effect::Placed(twinsite_model::Pin {
                 upstream,
@@ -513,7 +506,6 @@ pub(super) fn applied(
             seen: token(seen),
             given,
         }),
-        // The state holds its maximum number of pins.
         Pb::Full(_) => Err(Refusal::SessionsFull),
         // Any other refusal arrives only as text. The session store treats them all alike, so
         // `NoSpec` (the cluster has no configuration yet) stands for them.

@@ -139,9 +139,6 @@ impl NodeBackend {
     /// Passes an operator's action to the controller, and waits for its commit. A dry run only
     /// checks it.
     ///
-    /// `mutation` has the id by which the controller recognises a retry. It may also require a
-    /// revision of the whole state (`expected_revision`), or of single objects (`preconditions`).
-    ///
     /// Fails on a follower. After the error `OutcomeUnknown`, the action may still take effect.
     async fn submit_action(
         &self,
@@ -193,8 +190,6 @@ impl NodeBackend {
             ));
         };
 
-        // The outer error means that the controller's task gave no answer. The inner one is the
-        // controller's refusal.
         let verdict =
             delivery.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
         verdict.map_err(|refusal| self.refusal_error(&refusal))

@@ -86,7 +86,6 @@ pub(super) async fn run_until_stopped(
         announced,
         ..
     } = &mut assembly;
-    // These servers listen for peers, the public API, Prometheus and the local meeting instances.
     servers::start(
         tasks,
         listeners,
@@ -104,8 +103,7 @@ pub(super) async fn run_until_stopped(
         founding::wait_for_founding(loaded, &node.raft).await?;
     }
 
-    // The flag marks the start as complete, and systemd is told so. From now on, the monitor checks
-    // whether the node could serve, which `/ready` shows.
+    // From now on, the monitor checks whether the node could serve, which `/ready` shows.
     shared.readiness.set(true);
     service_manager::ready(&readiness.about);
     tasks.optional("the check of readiness", readiness.run());
@@ -186,8 +184,6 @@ impl Assembly {
             incarnation: node.incarnation,
         };
 
-        // An incident is an unplanned failover. Its report draws on this node's probes of the
-        // floating IPs (`outside`), and on the controller's notices while this node leads.
         let (incidents, incident_writer) =
             IncidentSender::new(&loaded.node.data, incarnation, node.raft.state());
         let writing = incident_writer.run(
@@ -197,9 +193,6 @@ impl Assembly {
         );
         tasks.optional("the writer of incident reports", writing);
 
-        // `rejoining` and `moved_calls` reconnect participants after a new announcement or a move.
-        // `hub` passes changes to the watchers of the public API. `providers` reads and changes the
-        // routes of routed addresses.
         let components = NodeComponents {
             shared: Arc::clone(shared),
             config: loaded.node.clone(),
@@ -212,8 +205,6 @@ impl Assembly {
             providers: ProviderCallRunners::new(shared.provider_clients.clone()),
         };
 
-        // Through `traffic`, the reconciler drains, keeps or closes the clients' connections in a
-        // move. A witness has none.
         let traffic = shared.relay.as_ref().map(HostRelay::traffic);
         let reconciler = StateReconciler::new(
             Arc::clone(node),
@@ -230,7 +221,7 @@ impl Assembly {
     }
 
     /// Starts the probes, the reports and the announcements. Returns the monitor that derives the
-    /// node's readiness from their findings; the caller must run it.
+    /// node's readiness from their results; the caller must run it.
     ///
     /// It also starts the tasks for Redis, whose permits are a part of the reports. `recovery` is
     /// set after `recover` or `restore`, for the first leader to record.
@@ -243,13 +234,9 @@ impl Assembly {
             ..
         } = self;
         let outside = &shared.outside;
-        // An obstacle is a reason why this host could not serve an address, such as a taken port.
         let (preflight, obstacles) = Preflight::new(Arc::clone(shared), loaded.node.clone());
         tasks.optional("the preflight checks", preflight.run());
 
-        // The node's reports to the leader draw on these sources, on its paths to clients, and on
-        // its probes of the floating IPs (`outside`). A vote is this node's own probe result for an
-        // upstream. `traffic` has the time of the last traffic at each port of the floating IPs.
         let network = KernelNetwork::new(Arc::clone(shared), loaded.node.clone());
         let sources = ObservationSources {
             shared: Arc::clone(shared),
@@ -265,7 +252,6 @@ impl Assembly {
         let sender = Arc::new(KernelProbeSender::new(loaded.node.dial.clone()));
         let paths = PathMonitor::new(Arc::clone(&shared.node), network, sender);
         let findings = paths.findings();
-        // Each local instance reads the address to announce from its file.
         let files = loaded
             .node
             .instances
@@ -294,9 +280,6 @@ impl Assembly {
             ),
         };
 
-        // `twinsite-cluster-tasks` builds and supervises the tasks that every node runs. They
-        // deliver announcements, send reports, ping peers, check the paths, and maintain the
-        // membership and the election timings.
         for task in shared.node.tasks(inputs) {
             tasks.running.spawn(task);
         }
@@ -323,8 +306,6 @@ impl Assembly {
             ..
         } = self;
         if loaded.me.kind.serves() {
-            // This task probes the managed Redis, and makes this host's server primary or replica.
-            // Every node except a witness runs the task.
             let control = LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone());
             tasks.running.spawn(
                 shared
@@ -341,7 +322,6 @@ impl Assembly {
         let issuer = permits.clone();
         let shared = Arc::clone(shared);
 
-        // The link is a Unix socket that carries permits to the endpoint, and its counters back.
         // The link is optional, because the endpoint's permits expire unless a node renews them.
         tasks.optional("the link to the Redis endpoint", async move {
             if let Err(error) = serve_endpoint(
@@ -360,10 +340,6 @@ impl Assembly {
 
     /// Starts the tasks that maintain this host's files and rules, and the cluster's keys and
     /// certificates. Also starts those that restart meeting instances and send notifications.
-    ///
-    /// The *exclusions* are the withdrawn certificates and removed nodes. Their copy serves this
-    /// host's processes that take no part in the consensus. A member has another *history* if it
-    /// belongs to a second founding of the cluster, or has lost its disk.
     fn start_upkeep(&mut self) {
         let Self {
             loaded,
@@ -386,10 +362,7 @@ impl Assembly {
             let storing = last_activity::keep_stored(config.data.clone(), node.quorum.clone());
             tasks.optional("the record of the last quorum", storing);
         }
-        // These kernel rules forward media from a floating IP to the instance that owns the port.
         tasks.vital("the rules for media", self.media.clone().run());
-        // This task keeps the floating IPs' routes in place. It removes the routes and packet
-        // filter rules of an address that this node no longer manages.
         tasks.vital(
             "the rules and routes of this host",
             NetworkReconciler::new(config.clone()).run(Arc::clone(shared)),
@@ -412,7 +385,6 @@ impl Assembly {
             restarter.run(node.stop.clone()),
         );
 
-        // The leader rotates the shared key with which every node reads TLS session tickets.
         tasks.vital(
             "the rotation of session ticket keys",
             ticket_keys::rotate(Arc::clone(shared)),
@@ -421,16 +393,11 @@ impl Assembly {
             "the report of other histories",
             founding::report_conflicts(Arc::clone(shared)),
         );
-        // The leader notifies the targets in `[notify]`. ACME obtains the certificates for HTTPS.
         notifications::start(&config.notify, shared, tasks);
         acme::start(shared, tasks);
     }
 
     /// Starts the tasks that need the proxy. A witness has none.
-    ///
-    /// The *passive* check probes an upstream as soon as a real request to it fails. *Kept*
-    /// connections stay in this process after their address has moved, and the *relay* carries
-    /// their packets.
     fn start_proxy_tasks(&mut self) {
         let Self {
             loaded,
@@ -443,7 +410,6 @@ impl Assembly {
 
         let proxy = &host.proxy;
         let stop = &shared.node.stop;
-        // A dynamic upstream is a host name that stands for a server at each of its addresses.
         tasks.vital(
             "the resolver of dynamic upstreams",
             dynamic_upstreams::run(Arc::clone(shared)),
@@ -455,20 +421,16 @@ impl Assembly {
             "the replication of connections",
             replicator.run::<TokioRuntime>(stop.clone()),
         );
-        // This task reports failing requests, used-up ports and upstreams that the proxy has
-        // ejected.
         tasks.vital(
             "the review of real traffic",
             traffic_faults::run(Arc::clone(shared), proxy.clone()),
         );
-        // This task samples requests, errors and latency for the console's plots.
         tasks.optional(
             "the history of traffic",
             shared.traffic_history.clone().record(proxy.clone()),
         );
 
-        // A file root is a directory that a route serves. The cluster does not replicate it, so
-        // each node checks its own.
+        // The cluster does not replicate file roots, so each node checks its own.
         tasks.vital(
             "the check of file roots",
             file_roots::run(Arc::clone(shared)),
@@ -481,14 +443,11 @@ impl Assembly {
             "the writers of TCP routes",
             writers::run(host.clone(), Arc::clone(shared)),
         );
-        // This task reports the relay's fault. It also closes kept connections at their time limit,
-        // or on an operator's order.
         tasks.optional(
             "the review of kept connections",
             host.clone().review(Arc::clone(shared)),
         );
 
-        // The commands check the program's health, and tell it whether this node owns an address.
         if loaded.me.kind.may_own()
             && let Some(program) = loaded.node.program.clone()
         {
@@ -498,8 +457,8 @@ impl Assembly {
             );
         }
 
-        // This task records the ICE checks of forwarded calls. After a planned move, the next owner
-        // repeats the checks to keep the media flowing.
+        // After a planned move, the next owner repeats the recorded ICE checks to keep the media
+        // flowing.
         if loaded.me.kind.may_own() {
             tasks.optional(
                 "the relay's reader of connectivity checks",

@@ -31,14 +31,12 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
         let state = raft.state();
 
         // Each revision of the specification is stored once, and only with a quorum. Before that, a
-        // starting node may have an older state than the files. `spec_changed` is the revision of
-        // the specification's last change.
+        // starting node may have an older state than the files.
         if stored_revision == Some(state.spec_changed())
             || !quorum.is_known::<TokioRuntime>(&timing(&raft))
         {
             continue;
         }
-        // A new cluster has no specification yet.
         let Some(spec) = state.spec_as_written().cloned() else {
             continue;
         };
@@ -68,7 +66,6 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
             tokio::time::sleep(RETRY_PAUSE).await;
         } else {
             stored_revision = Some(state.spec_changed());
-            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
         }
     }

@@ -93,7 +93,7 @@ fn raise_descriptor_limit(loaded: &HostConfig) {
     );
 }
 
-/// Runs a node from start-up to shutdown. SIGTERM or SIGINT cancels `ended`, which stops the node.
+/// Runs a node from start-up to shutdown.
 ///
 /// After a reload, it returns the work that remains: to start the successor, and to serve the open
 /// connections. The caller runs that work on `relay_runtime`, after it has shut down the other
@@ -167,10 +167,7 @@ async fn run_node(
     // Every later call tells the peer which Raft history and which disk this node has.
     peers.identify_with(&raft);
 
-    // `statuses` holds what this node learns from the providers. `budgets` limits its requests to
-    // them.
     let statuses = ProviderStatusMap::new(provider_clients.budgets.clone());
-    // `node` is this process as a member of the cluster. Its `supervisor` watches the tasks.
     let node = NodeContext::start(incarnation, raft.clone(), peers.clone(), statuses);
 
     // The time without a quorum, which this node reports, includes the time before this start.
@@ -185,8 +182,6 @@ async fn run_node(
         &node.stop,
     );
 
-    // `sessions` tracks which upstream hosts each meeting room, and the proxy routes by that.
-    // `store` records these placements, and `gossip` exchanges them with the other nodes.
     let store = rooms::store(&loaded, &raft, &peers)?;
     let mut options = SessionsOptions::new(loaded.me.id);
     options.room_ttl = loaded.spec.sessions.room_ttl.0;
@@ -200,7 +195,6 @@ async fn run_node(
         heard: Arc::clone(&node.peers_heard),
         runtime: Handle::current(),
     };
-    // A node that only votes gets no proxy, and so no relay.
     let proxy = start_proxy(&loaded, incarnation, rooms)?;
     let start_relay = |proxy| {
         HostRelay::start(
@@ -215,7 +209,6 @@ async fn run_node(
     let shared = Arc::new(NodeShared {
         name: loaded.me.name.clone(),
         sessions,
-        // The clients' connections to floating IPs, here and on the other nodes.
         connections: Connections::default(),
         relay: proxy.clone().map(start_relay),
         proxy,
@@ -223,7 +216,6 @@ async fn run_node(
             loaded.node.dial.clone(),
             loaded.me.id.0,
         )),
-        // This node's probes of the floating IPs.
         outside: Arc::new(ExternalProber::new(Arc::new(KernelProbeSender::new(
             loaded.node.dial.clone(),
         )))),
@@ -232,17 +224,13 @@ async fn run_node(
         traffic_history: TrafficHistory::default(),
         readiness: Readiness::default(),
         redis: HostRedisStatus::default(),
-        // The last notifications about alarms.
         alarm_tracker: super::SharedAlarmTracker::default(),
         credentials,
-        // The private keys of automatic HTTPS.
         keys: loaded.me.kind.serves().then(|| KeyStore::new(&data)),
-        // The revision of the proxy's routing table.
         published: Arc::default(),
         node,
     });
 
-    // This starts the servers and the remaining tasks, and only then lets the node vote.
     let reload_order = Box::pin(run_until_stopped(
         config_file,
         loaded,

@@ -145,19 +145,13 @@ fn start_peer_server(
     let cluster = &loaded.spec.cluster;
     let deps = PeerServerDeps {
         cluster: cluster.clone(),
-        // Handles the nodes' reports, lease renewals, releases and requests to use Redis.
         request_handler: shared.node.request_handler(),
-        // Knows which server hosts each meeting room.
         sessions: shared.sessions.clone(),
         proxy: shared.proxy.clone(),
-        // Keeps the nodes' lists of client connections to floating IPs.
         connections: shared.connections.clone(),
-        // Shares private keys, and tells whether this node is ready for ACME challenges.
         certificates: shared.certificate_deps(),
-        // The last notifications about alarms, and the targets to which this node sends them.
         alarm_tracker: shared.alarm_tracker.clone(),
         targets: super::monitor::notifications::local_targets(&loaded.node.notify),
-        // Starts and ends drills while this node leads.
         drills: DrillCoordinator::new(
             shared.node.me,
             shared.node.controller_task.clone(),
@@ -209,8 +203,6 @@ fn start_api_server(
     hub: WatchHub,
     callers: CallerAuthoriser,
 ) -> Result<(), NodeError> {
-    // The backend implements the API's methods. Some of them, such as drills, call the API of the
-    // cluster's nodes with these settings. `dial` translates a node's address for this host.
     let access = ClusterAccess {
         cluster: loaded.spec.cluster.clone(),
         credentials: shared.credentials.clone(),
@@ -229,8 +221,6 @@ fn start_api_server(
         report_serving_status(Arc::clone(&backend), health),
     );
 
-    // The routes identify each caller by its certificate. The interceptor below only rejects gRPC
-    // calls with an excluded certificate, such as a withdrawn one or that of a removed node.
     let authoriser = callers.clone();
     let identify_caller = Arc::new(move |certificates: &[_]| authoriser.caller(certificates));
     let routes = twinsite_api::routes(

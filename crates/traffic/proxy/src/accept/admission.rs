@@ -92,10 +92,6 @@ impl Admission {
     /// response.
     ///
     /// A provisional permit serves no request until [`Self::confirm`] has made room for it.
-    ///
-    /// `core_connections` is the connection count of the core that will serve the client. These
-    /// counts balance new connections among the cores. `stream` is the accepted socket. A client is
-    /// one IPv4 address, or one IPv6 /64.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         core_connections: &Arc<AtomicU32>,

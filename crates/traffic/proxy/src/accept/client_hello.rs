@@ -88,7 +88,6 @@ async fn parse(io: &mut ClientIo) -> Result<Hello, HelloError> {
                 .read_tls(&mut bytes)
                 .map_err(|_| HelloError::TooLarge)?;
             match acceptor.accept() {
-                // The `ClientHello` is still incomplete.
                 Ok(None) if total > BYTES_MAX => return Err(HelloError::TooLarge),
                 Ok(None) => {}
                 Ok(Some(accepted)) => {

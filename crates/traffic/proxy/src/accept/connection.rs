@@ -56,9 +56,9 @@ pub(crate) async fn serve(
 
 /// Runs the handshake, and then the protocol that it has chosen: HTTP/1.1, HTTP/2 or a TCP route.
 ///
-/// `role` says whether the port has TLS and TCP routes. The handshake covers a load balancer's
-/// PROXY header and TLS, and must end within `head_timeout`. `guard` holds the permit. It is
-/// shared, because after an upgrade the connection outlives this function as a tunnel.
+/// The handshake covers a load balancer's PROXY header and TLS, and must end within `head_timeout`.
+/// `guard` holds the permit. It is shared, because after an upgrade the connection outlives this
+/// function as a tunnel.
 async fn serve_admitted(
     core: Rc<Core>,
     stream: TcpStream,
@@ -178,7 +178,6 @@ async fn serve_admitted(
         ))
         .await;
     } else {
-        // `answer` routes one request, and returns its response.
         let service = service_fn(|request: Request<Incoming>| {
             answer(&core, &context, request.map(ClientBody::Http1))
         });

@@ -58,7 +58,6 @@ impl TargetEncoder {
             match self.position {
                 Position::Opaque => break,
                 Position::Method | Position::Path | Position::Query => {
-                    // These bytes end a part of the request line, or may need encoding.
                     let is_special =
                         |byte: &u8| matches!(byte, b' ' | b'?' | b'"' | b'#' | b'<' | b'>' | b'`');
                     let Some(offset) = rest.iter().position(is_special) else {

@@ -91,7 +91,6 @@ pub(crate) enum UpstreamError {
     /// An error in the client's body ended the request.
     #[error("{0}")]
     Body(crate::respond::direct_response::RequestError),
-    /// No response head arrived within this timeout.
     #[error("timed out after {0:?}")]
     Late(Duration),
     /// The upstream's host has vanished. The upstream may have acted on the request.

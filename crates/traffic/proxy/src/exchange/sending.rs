@@ -1,8 +1,4 @@
 //! Sends a request on a connection to an upstream, and waits for the response head.
-//!
-//! A request is *overdue* after the route's `overdue_after`, but waits on until `response_timeout`.
-//! An overdue request can count towards the alarm about failing clients. If the route sets
-//! `eject_latency`, the request also counts towards taking its upstream out of use.
 
 use super::headers;
 use super::http1::{self, HeadLimits, Http1Connection, ProtocolViolation, UpstreamError};
@@ -35,9 +31,7 @@ impl Exchange {
         upstream: &Upstream,
         asked_at: Instant,
     ) -> Result<UpstreamResponse, UpstreamError> {
-        // A pooled connection still has the limits of its previous request. `idle_max` limits the
-        // later idle time in the pool. `read_limit` caps the bytes per read, and is set only to
-        // slow down a client that holds much memory.
+        // A pooled connection still has the limits of its previous request.
         connection.idle_max = upstream.idle_max;
         connection.read_limit = self.guards.timeouts.memory.read_limit();
         let body = self.request.body.take();
@@ -166,9 +160,7 @@ impl Exchange {
         let mut error = match sent {
             Ok(response) => {
                 let (mut head, body) = response.into_parts();
-                // This removes the hop-by-hop headers, and the `x-twinsite-` trace headers that
-                // only this node may set; `false` means no upgrade. `stream` counts the request on
-                // its connection for as long as the body lives.
+                // `stream` counts the request on its connection for as long as the body lives.
                 headers::prepare_response(&mut head.headers, false);
                 return Ok(UpstreamResponse {
                     response: Response::from_parts(head, ()),
@@ -202,8 +194,6 @@ impl Exchange {
             return Err(ProtocolViolation::Http2.into());
         }
 
-        // `Lost` refers only to the stream or connection. The upstream may have acted on the
-        // request.
         Err(UpstreamError::Lost(io::Error::other(error)))
     }
 

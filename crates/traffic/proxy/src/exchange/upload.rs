@@ -243,7 +243,6 @@ impl Body for RequestBody {
             return Poll::Ready(None);
         };
 
-        // A frame without data holds trailers, which do not count towards the body's size.
         let size = frame.data_ref().map_or(0, |data| data.len() as u64);
         this.count_within_limits(size, waited)
             .map_err(|error| this.fail(error))?;

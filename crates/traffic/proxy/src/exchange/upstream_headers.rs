@@ -44,8 +44,6 @@ pub(crate) struct ForwardedInfo {
 enum HeaderSource {
     /// An end-to-end header from the client, forwarded unchanged.
     EndToEnd,
-    /// A hop-by-hop header, or one that only this node may set. Also `Expect`, which this node
-    /// answers itself.
     Ours,
     Host,
     ForwardedHost,

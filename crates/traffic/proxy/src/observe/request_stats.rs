@@ -177,13 +177,11 @@ impl StatsRegistry {
     /// Appends the response counts, the duration histogram and, for routes, the body sizes to a
     /// page in the Prometheus text format.
     ///
-    /// `kind` is `route` or `upstream`. It is part of each metric's name, and is the key of the
-    /// label that names the route or upstream.
+    /// `kind` is `route` or `upstream`.
     pub(crate) fn render(&self, kind: &str, page: &mut MetricsPage) {
         // The copy shares the counters, and frees the lock before the page is formatted.
         let all = self.all().clone();
         let name = format!("twinsite_{kind}_answers_total");
-        // `begin` writes a metric's `# TYPE` line, and `line` writes one labelled value.
         page.begin(&name, "counter");
         for (label, stats) in &all {
             for (class, count) in CLASSES.iter().zip(stats.answers()) {
@@ -218,7 +216,6 @@ impl StatsRegistry {
             return; // bodies are counted once, with their route
         }
 
-        // The direction `in` is from the clients, and `out` is to the clients.
         let name = format!("twinsite_{kind}_bytes_total");
         page.begin(&name, "counter");
         for (label, stats) in &all {

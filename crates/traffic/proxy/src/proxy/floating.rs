@@ -73,7 +73,6 @@ impl Proxy {
         };
 
         let ends = Endpoints { client, server };
-        // The role says whether the port serves HTTP, HTTPS or TCP routes.
         let role = table.port_role(table.scheme_at(lease.ip(), server.port()), server.port());
 
         // The node reports its newest clients as evidence that the address is reachable. Even a
@@ -82,10 +81,8 @@ impl Proxy {
             .clients
             .record_connection(lease.ip(), server.port(), client.ip());
 
-        // A permit counts the connection towards the limits, and in `core.taken`, the core's number
-        // of connections. At the connection limit, a rejected client may get a permit only for an
-        // overload response. That response is plain HTTP. Without any permit, the connection closes
-        // here.
+        // At the connection limit, a rejected client may get a permit only for an overload
+        // response. That response is plain HTTP. Without any permit, the connection closes here.
         let is_plain_http = role == PortRole::Http;
         let Some(permit) = self.inner.admission.acquire(
             &core.taken,
@@ -105,12 +102,10 @@ impl Proxy {
         let (group, counted) = self.join_group(lease, is_remote && !permit.is_for_rejection());
 
         // The next owner of the address may have to tell this client that its connection is gone.
-        // The guard `open` lists the connection for that purpose, in `changed_connections`.
         let open = self
             .inner
             .connections
             .track((client, server.port()), &group);
-        // The core serves the connection from here on. This call is unrelated to a move's handover.
         core.hand_over(AcceptedConnection {
             stream,
             ends,

@@ -41,7 +41,6 @@ impl Proxy {
             is_rebuilt,
             affects_tls,
         } = former.updated(state, &self.inner.stats);
-        // The TLS acceptor takes the table's certificates, ACME challenges and ticket secrets.
         if affects_tls {
             self.inner.tls.follow(&table);
         }

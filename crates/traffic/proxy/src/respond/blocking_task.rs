@@ -45,10 +45,8 @@ pub(crate) struct BlockingTask {
     pub(crate) work: BlockingWork,
     pub(crate) table: Arc<RoutingTable>,
     pub(crate) began: Instant,
-    /// Count the request as running. They pass to the response's body, and last as long as that.
+    /// Count the request as running.
     pub(crate) guards: ResponseGuards,
-    /// Counts the response, edits its headers and compresses it. Its `core` is the state that all
-    /// requests on this processor core share.
     pub(crate) finish: ResponseFinalizer,
 }
 

@@ -88,8 +88,7 @@ pub(crate) struct ResponseGuards {
     pub(crate) upstream: Option<UpstreamGuard>,
     /// Reader of the body, if it opens a Socket.IO session that must be remembered.
     pub(crate) sid: Option<Box<SidRecorder>>,
-    /// State of the client's connection. Besides the timeouts, it has the client's `memory` account
-    /// and the `outbox`, through which an HTTP/1 response requests and awaits a flush.
+    /// State of the client's connection.
     pub(crate) timeouts: Arc<crate::accept::client_io::ClientTimeouts>,
     /// With HTTP/2, the stall timeout of this stream. With HTTP/1 it is `None`, and a blocked write
     /// starts the connection's stall timeout.
@@ -209,7 +208,6 @@ struct Encoding {
 }
 
 enum Source {
-    /// A body that the proxy has built in memory.
     Own(Full<Bytes>),
     /// A streamed body, from an upstream or a file.
     Upstream {
@@ -507,7 +505,6 @@ impl ResponseBody {
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => match encoder.write(&data)? {
                         Some(out) => out,
-                        // The encoder holds its output back until a chunk is full.
                         None => continue,
                     },
                     // Trailers end the body, but the encoder's remaining output must be sent before

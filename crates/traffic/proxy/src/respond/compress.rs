@@ -57,7 +57,6 @@ impl EncodingPreference {
         }
 
         // Uncompressed responses need `Vary` too, so that a cache does not mix up the two forms.
-        // `lists` tests whether any line of the header has the token already.
         if !crate::exchange::headers::lists(&head.headers, &header::VARY, "accept-encoding") {
             head.headers
                 .append(header::VARY, HeaderValue::from_static("accept-encoding"));

@@ -62,8 +62,6 @@ pub(crate) async fn respond(
     };
 
     let body = if let Some(path) = page.file.as_deref().map(fill) {
-        // `open_page` denies files that not all users may read. It also denies the node's own
-        // files, such as keys and configuration, which `core.options` lists.
         let opening = tokio::time::timeout(
             OPEN_TIMEOUT,
             open_page(path.clone().into(), Arc::clone(&core.options)),
@@ -81,7 +79,6 @@ pub(crate) async fn respond(
                 )
             }
             Err(error) => {
-                // Every failed request may get here, so `page_log` limits the rate of warnings.
                 if route.page_log.should_log() {
                     tracing::warn!(
                         ?path,

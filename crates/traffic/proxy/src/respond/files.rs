@@ -136,8 +136,6 @@ impl FileServer {
             }
         })?;
 
-        // `find` resolves links, and gives `NotFound` for a path that leaves the root. A file that
-        // is not public gives `PermissionDenied`.
         let find_public = |path: &str| find(&root, path)?.unless_private(private);
         let find_visible = |path: &str| {
             if self.hides(path) {
@@ -192,7 +190,6 @@ impl FileServer {
                 .filter(|it| !it.is_directory)
         };
 
-        // `ranked` keeps the route's encodings that `Accept-Encoding` allows, the best first.
         let accepted = compress::ranked(headers, &self.spec.precompressed, |encoding| {
             names_of(encoding).0
         });
@@ -229,8 +226,7 @@ impl FileRequest {
     /// Selects and opens the file, and returns the response. The body is `None` if there is nothing
     /// to send, as for `HEAD` or a redirect. [`error_status`] gives the status for an error.
     pub(crate) async fn answer(self) -> io::Result<Response<Option<FileBody>>> {
-        // The blocking thread must own the request, and returns it as `this`. The first `?` is for
-        // a failure of that thread, and the second for a failed selection.
+        // The blocking thread must own the request, and returns it as `this`.
         let select = move || {
             self.server
                 .select(&self.path, &self.headers, &self.options.private_paths)

@@ -29,14 +29,12 @@ pub(crate) fn error_response(
 
 /// The final processing of every response before it is sent.
 pub(crate) struct ResponseFinalizer {
-    /// State shared by all requests on this processor core.
     pub(crate) core: Rc<Core>,
-    /// State shared by all requests on this client connection.
     pub(crate) context: Rc<Context>,
     pub(crate) version: Version,
     /// Whether the client requested the trace headers.
     pub(crate) is_traced: bool,
-    /// Whether the proxy has added the affinity cookie, which ties a client to an upstream.
+    /// Whether the proxy has added the affinity cookie.
     pub(crate) sets_affinity: bool,
     /// The index of the route, and the evaluated values for its response header edits.
     pub(crate) edits: Option<(usize, Values)>,

@@ -44,9 +44,7 @@ pub(crate) fn location(template: &Template, input: &MatchInput<'_>) -> Option<He
 
 /// Encodes a value for its place after the text `before`.
 ///
-/// `in_path` percent-encodes a value, but keeps `/` and `:`. Paths, URIs and regex groups are
-/// encoded already, and pass unchanged. `in_query` encodes a value as one form value, but passes a
-/// whole query unchanged.
+/// Paths, URIs and regex groups are encoded already, and pass unchanged.
 fn encode(variable: &Variable, value: String, before: &str) -> String {
     // In the fragment or the query, a value can no longer change the host.
     if before.contains('#') {

@@ -101,8 +101,6 @@ impl MatchInput<'_> {
             let folded = self.folded_header(name);
             let mut surcharge = 0;
             for (line, folded) in self.header_lines(name).zip(folded.iter()) {
-                // A line without the expression's fixed parts cannot match. The cheap scan for them
-                // comes first, and can save the costly search.
                 let may_match = self.memo.may_scan(folded.len()) && regex.may_match(folded);
                 if !may_match {
                     continue;

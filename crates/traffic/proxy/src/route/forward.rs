@@ -111,8 +111,7 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
 /// Runs one round of routing, and returns the request's next step. `memo` has the results of the
 /// blocking work that earlier rounds asked for.
 ///
-/// `began` is the time of the request's arrival. `finish` counts, edits and compresses the
-/// response: here if the response is ready, and otherwise in a later step.
+/// `began` is the time of the request's arrival.
 #[inline]
 pub(crate) fn dispatch(
     request: Request<ClientBody>,
@@ -278,8 +277,7 @@ impl Router<'_> {
         mut request: Request<ClientBody>,
         memo: RequestMemo,
     ) -> Result<RoutingResult, RequestError> {
-        // This checks the head's size, host, method, transfer coding and target. A failure is
-        // reported further down, because its log entry needs the origin.
+        // A failed check is reported further down, because its log entry needs the origin.
         let checked_host = request_checks::check(&mut request, self.table.limits.head_bytes_max);
         let peer_ip = self.context.client.ip();
         let trusted = &self.table.limits.trusted_proxies;
@@ -335,8 +333,6 @@ impl Router<'_> {
                     ));
                 }
                 Access::Unchecked(login) => {
-                    // The client, an IPv4 address or an IPv6 /64, determines the check's priority
-                    // in the queue.
                     let client = ClientKey::of(origin.client);
                     let work = BlockingWork::Password(Box::new((request, memo, client, login)));
                     return Ok(RoutingResult::Blocking(work));
@@ -353,7 +349,6 @@ impl Router<'_> {
 
         self.set_stall_timeouts(route);
         if let Some(files) = &route.files {
-            // The file's read buffers count against the connection's memory account.
             let file = files.request(&input, &self.core.options, &self.context.timeouts.memory);
             let work = BlockingWork::Serve(route_index, Box::new(file));
             return Ok(RoutingResult::Blocking(work));
@@ -498,13 +493,11 @@ impl Router<'_> {
 
         let uri = request.uri();
         let headers = request.headers();
-        // This text form of the client's address is also the default key for balancing by hash.
         let address = self.client_address(origin);
         let cluster = &self.core.options.cluster;
 
-        // A room or an affinity ties the request to one upstream. The affinity comes from a cookie
-        // or a Socket.IO session id. Room names and session ids are hashed with the cluster's name,
-        // so their keys differ between clusters.
+        // Room names and session ids are hashed with the cluster's name, so their keys differ
+        // between clusters.
         let room = route.rooms.room(cluster, uri);
         let affinity = route
             .sticky
@@ -514,7 +507,6 @@ impl Router<'_> {
         let upgrade = UpgradeKind::of(&request, &route.upgrades);
         let client_upgrade = upgrade.map(|_| hyper::upgrade::on(&mut request));
         let (head, body) = request.into_parts();
-        // These values give `Host` and the forwarding headers, such as `X-Forwarded-For`.
         let forwarded = ForwardedInfo {
             origin,
             address: address.clone(),
@@ -609,7 +601,6 @@ impl Router<'_> {
 
         self.guards.accounting = Some(RequestAccounting {
             stats: Arc::clone(&route.stats),
-            // The statistics have separate counters for each worker thread.
             core: self.core.number,
             began: self.began,
             // Zero stands for no response, until the finalizer sets the status.

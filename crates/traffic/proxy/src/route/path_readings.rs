@@ -92,17 +92,12 @@ impl<'a> Aliases<'a> {
     ///
     /// A route that denies one name of a page must deny them all. For example, `/a`, `/a/`,
     /// `/a/index.html` and `/a/index.html.gz` can lead to the same content.
-    ///
-    /// `files` has the settings of a route that serves static files. Its `index` names the files
-    /// that stand for their directory. Its `try_files` lists templates of paths, and the first
-    /// existing path is served.
     pub(crate) fn of(path: &'a str, files: Option<&'a FilesSpec>) -> Self {
         let bare = path.trim_end_matches('/');
         let mut stems = vec![bare];
 
         let mut endings = vec![Cow::Borrowed(""), Cow::Borrowed("/")];
         if let Some(files) = files {
-            // `original` is the path without a final `.br`, `.zst` or `.gz`, if it has one.
             let original = without_encoding(bare);
             stems.extend(original);
             let file = original.unwrap_or(bare);

@@ -404,10 +404,8 @@ impl RoutingTable {
 }
 
 impl Route {
-    /// Prepares a route's patterns, edits and limits once, so that no request has to. `spec` is the
-    /// configured `[[route]]`.
+    /// Prepares a route's patterns, edits and limits once, so that no request has to.
     fn new(spec: &RouteSpec, selection: Selection, stats: Arc<RequestStats>) -> Self {
-        // With `normalize_path`, the pattern ignores percent-encoding, case and repeated slashes.
         let path = PathPattern::new(&spec.path, spec.normalize_path);
         let is_closed = spec.basic_auth.is_some()
             || spec
@@ -415,9 +413,6 @@ impl Route {
                 .as_ref()
                 .is_some_and(|respond| respond.status >= 400);
 
-        // A route can be limited to some paths by `path`, where `/*` takes all, or by its `match`.
-        // That is a TOML table of conditions, which may nest others. The required tables are the
-        // `match` itself and those under `all`, but none under `not`.
         let names_paths = |table: &MatchSpec| !table.paths.is_empty() || table.path_regex.is_some();
         let restricts_path = spec.path != "/*";
         Self {

@@ -50,7 +50,6 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 /// The configuration and shared state of a worker.
 pub(crate) struct WorkerConfig {
     pub(crate) options: Arc<ProxyOptions>,
-    /// Finds the upstream that hosts a room, that is, a meeting.
     pub(crate) rooms: Arc<dyn RoomDirectory>,
     pub(crate) table: Arc<ArcSwap<RoutingTable>>,
     /// Names the upstreams that have failed a client, so that they are probed early.
@@ -58,7 +57,6 @@ pub(crate) struct WorkerConfig {
     pub(crate) monitor: Arc<OutcomeMonitor>,
     /// The rooms in use through this node, whose connections must close when the room moves.
     pub(crate) live: Arc<LiveRooms>,
-    /// The upstream of each Socket.IO session.
     pub(crate) sids: Arc<SidTable>,
     pub(crate) tls: Arc<Tls>,
     pub(crate) passwords: Arc<PasswordChecker>,
@@ -66,7 +64,6 @@ pub(crate) struct WorkerConfig {
     pub(crate) own: Arc<Group>,
     pub(crate) handed_over: mpsc::UnboundedReceiver<AcceptedConnection>,
     pub(crate) cores: Cores,
-    /// Issues the permits for all cores.
     pub(crate) admission: Arc<Admission>,
     /// Index of the core.
     pub(crate) number: usize,
@@ -130,7 +127,6 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
         stop,
     } = config;
 
-    // A response header names the node that served the request.
     let name_header = HeaderValue::from_str(options.name.as_str())
         // names are letters, digits and dashes
         .unwrap_or_else(|_| HeaderValue::from_static("unnamed"));
@@ -140,8 +136,6 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
     // This starts the metrics of rejected requests at zero.
     crate::accept::rejections::register();
 
-    // Each core has its own upstream connections (`pool`), round-robin positions (`turns`) and
-    // limit on retried requests (`retries`). `dial` translates the addresses to connect to.
     let core = Rc::new(Core {
         number,
         access_log,
@@ -200,8 +194,6 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             _ = sweeps.tick() => {
-                // This closes the upstream connections that have been idle for too long, and the
-                // oldest idle ones above the limit.
                 core.pool.sweep(core.table().limits.idle_per_upstream_max);
 
                 // The monitor judges the request results of all cores, for the alarm about failing
@@ -232,8 +224,6 @@ async fn serve_handed_over(
         let guard = ConnectionGuard {
             _counted: counted,
             permit,
-            // At a floating IP, this lists the connection as open. After a crash, the address's
-            // next owner resets the listed connections.
             _open: open,
         };
 
@@ -288,14 +278,11 @@ impl CoreListener {
         let table = self.core.table();
         let role = table.port_role(self.scheme, ends.server.port());
 
-        // At the connection limit, a rejected client may get a permit only for an overload
-        // response. That response is plain HTTP, so ports for HTTPS or TCP routes send none.
         let is_plain_http = role == PortRole::Http;
         // The choice fails only if this core's own number is unknown to `cores`.
         let Some(core) = self.cores.for_new_connection(self.core.number) else {
             return;
         };
-        // The permit also counts in `taken`, the chosen core's number of connections.
         let Some(permit) = self.core.admission.acquire(
             &core.taken,
             &stream,

@@ -409,8 +409,6 @@ impl Direction {
                 continue;
             }
 
-            // `read_and` reads once into a buffer that the thread's connections share. The closure
-            // gets the bytes, or an empty slice at the end of the stream.
             let read = read_and(cx, reader, self.read_limit, |cx, read| {
                 let written = self.pass_on(cx, read, writer, moved, &mut may_continue_after);
                 Poll::Ready(Ok(written))

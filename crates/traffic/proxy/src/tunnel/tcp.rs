@@ -106,14 +106,12 @@ pub(crate) async fn serve(
             let ip = context.group.floating_ip();
             let session = table.session(route, server, context.client.ip(), ip);
 
-            // Unlike an HTTP upgrade, this relay starts without leftover bytes of a handshake.
             let relay = Relay::new(&tunnel, (client, Bytes::new()), (upstream, Bytes::new()));
             // The tunnel moves to a small task of its own. The present task has memory reserved for
             // serving HTTP, which its end frees.
             tokio::task::spawn_local(run((relay, tunnel), session, accounting));
         }
         Err(error) => {
-            // The warning is rate-limited for each route.
             if route.failure_log.should_log() {
                 tracing::warn!(
                     route = %route.spec.name,
@@ -144,17 +142,13 @@ fn sample(is_connected: bool, began: Instant) -> RequestSample {
 
 /// Tries the upstreams in turn. That is safe, because none of the client's bytes was sent.
 ///
-/// `choose` applies `selection`, the route's upstreams and balancing, and skips those in `tried`.
-/// It needs the client's address for `ip_hash`, and `turns` for round robin. If all attempts fail,
-/// the last one's error is returned.
+/// If all attempts fail, the last one's error is returned.
 async fn connect<'a>(
     core: &Core,
     context: &Context,
     table: &'a RoutingTable,
     route: &'a TcpRoute,
 ) -> Result<(&'a Upstream, Tunnel, Stream), TcpError> {
-    // A full node admits a new connection only provisionally. `confirm` makes room by closing a
-    // connection of a client that has more, and fails if it cannot.
     if !core.admission.confirm(&context.guard.permit.share) {
         return Err(TcpError::NodeFull);
     }

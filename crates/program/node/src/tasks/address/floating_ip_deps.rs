@@ -24,9 +24,6 @@ use twinsite_proxy::{LeaseCheck, Proxy};
 use twinsite_rooms::Quorum;
 
 /// Returns the dependencies for the driver of an address that the owner adds to `interface` itself.
-///
-/// `provider` is the local code that acquires and releases the address, and no hosting provider.
-/// `data_plane` is the driver's handle on the connections that the proxy serves there.
 pub(crate) fn leased_deps(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
@@ -54,7 +51,6 @@ pub(crate) fn leased_deps(
             // `earlier` looks up the connections that were open at earlier owners, and are lost
             // now. The provider makes their clients reconnect when it takes the address.
             let earlier = connections::inherited_connections(spec, shared);
-            // `Netlink` adds the address to the interface through the kernel's netlink API.
             Arc::new(Netlink::new(
                 &spec.name,
                 spec.address,
@@ -112,7 +108,6 @@ pub(crate) fn routed_deps(
             return Admission::NothingNew;
         }
         let state = raft.state();
-        // The policy is `None` if the specification no longer has the address.
         let policy = state
             .spec
             .as_ref()

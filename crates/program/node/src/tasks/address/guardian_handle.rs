@@ -54,8 +54,7 @@ impl GuardianHandle {
         })))
     }
 
-    /// Reconnects after guardian restarts. `data` is the node's data directory, which determines
-    /// the guardian's socket. Both `timeouts` count from the loss of the connection.
+    /// Reconnects after guardian restarts. Both `timeouts` count from the loss of the connection.
     ///
     /// Calls `set_unfit(true)` after `fit`, and `set_unfit(false)` after every reconnection.
     /// Cancels `gone` and returns after `alive`. The caller must then release the addresses and
@@ -69,7 +68,6 @@ impl GuardianHandle {
         gone: CancellationToken,
     ) {
         loop {
-            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
             self.0.client.load_full().lost().await;
             tracing::warn!("guardian is gone; reconnecting");

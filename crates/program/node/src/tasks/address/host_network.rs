@@ -70,16 +70,13 @@ impl NetworkReconciler {
     /// Keeps this host's rules, routes and record in line with the specification, until the node
     /// stops.
     ///
-    /// The rules block an address that this node does not hold. The routes send an address's
-    /// replies through its gateway. The task ends early if `reconcile` panics, because the
-    /// reconciler is then lost.
+    /// The task ends early if `reconcile` panics, because the reconciler is then lost.
     pub(crate) async fn run(mut self, shared: Arc<NodeShared>) {
         let mut last_inputs = None;
         loop {
             let state = shared.node.raft.state();
             let is_removed = is_removed(&shared);
             if let Some(spec) = &state.spec {
-                // This is the revision at which the specification in force last changed.
                 let spec_revision = state.spec_changed();
                 let inputs = Some((spec_revision, is_removed));
                 let inputs_changed = last_inputs != inputs;
@@ -112,7 +109,6 @@ impl NetworkReconciler {
                     self = this;
                 }
             }
-            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
             tokio::time::sleep(RECONCILE_INTERVAL).await;
         }

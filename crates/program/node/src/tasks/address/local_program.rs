@@ -30,8 +30,7 @@ const FAILURES_MAX: u32 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Role {
     is_owner: bool,
-    /// The newest token that this node knows. A token identifies one assignment of the address, and
-    /// later assignments have higher tokens.
+    /// The newest token that this node knows.
     token: Option<Token>,
 }
 
@@ -117,7 +116,6 @@ pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
 
     let reporting = async {
         loop {
-            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
             let fault = checks
                 .lock()

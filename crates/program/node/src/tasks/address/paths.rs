@@ -86,10 +86,9 @@ impl HostNetwork for KernelNetwork {
 
         let addresses: BTreeSet<_> = networks.iter().map(|(address, _)| *address).collect();
         // Clients' connections show that an address is reachable, and the cluster's own probes must
-        // not count as such. A node that only votes has no proxy, and so no clients.
+        // not count as such.
         if let Some(proxy) = &self.shared.proxy {
             let mut cluster = self.cluster_addresses(spec);
-            // A segment is a network that this host reaches without a router.
             let segments: Vec<_> = networks.iter().map(|(_, network)| *network).collect();
 
             // A segment without any address of the cluster is internal to this host, like that of

@@ -72,7 +72,7 @@ impl ProviderCallRunners {
                 .is_none_or(|ip| !ip.provider.needs_calls())
             {
                 provider_api.retarget(None, |_| None);
-                // Drops the known route, errors and findings, which describe the former provider.
+                // The known route, errors and problems describe the former provider.
                 node.provider_statuses.forget(name);
             }
         }
@@ -124,15 +124,14 @@ fn spawn_tasks(ip: &FloatingIpName, provider_api: &Arc<SwappableRoutedApi>, node
 /// until a failover.
 ///
 /// Never returns. A check is also due when the provider, its servers or the modification time of a
-/// secret file changes. An empty list of findings means that no problem is known.
+/// secret file changes.
 async fn check_periodically(
     ip: FloatingIpName,
     provider_api: Arc<SwappableRoutedApi>,
     statuses: ProviderStatusMap,
     report_soon: Arc<Notify>,
 ) {
-    // A finding is a problem that a check has found. With any finding, the node reports to the
-    // leader that it is unable to move the address.
+    // With any problem, the node reports to the leader that it is unable to move the address.
     let publish = |findings: Vec<String>| {
         let has_changed = statuses.set_findings(&ip, findings);
         if has_changed {

@@ -116,7 +116,7 @@ impl HostRelay {
         let kernel = Arc::new(HostKernel::new(runtime.clone()));
 
         // A trial for each address family shows now, and not during a move, whether the kernel can
-        // relay. `prepare` adds the kernel rules that an address needs, and `release` undoes that.
+        // relay.
         let of_each_family =
             [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|is| relayed_addresses(loaded).find(is));
         let tried = of_each_family
@@ -142,16 +142,13 @@ impl HostRelay {
             sockets,
         );
 
-        // The dialer opens links to the nodes of the specification, the cluster's configuration.
-        // The copy loaded at the start applies until `Self::configure` replaces it. `dial` has this
-        // host's address translations for reaching other sites.
+        // The specification loaded at the start applies until `Self::configure` replaces it.
         let spec = Arc::new(ArcSwap::from_pointee(loaded.spec.clone()));
         let dialer = PeerDialer {
             spec: Arc::clone(&spec),
             credentials: credentials.clone(),
             dial: loaded.node.dial.clone(),
         };
-        // Tells the relay which nodes may relay for each address, and at which ports.
         relay.configure(&loaded.spec);
 
         // A link keeps the certificate of its handshake, so a new certificate needs new links.
@@ -161,7 +158,6 @@ impl HostRelay {
             supervisor.optional("the relay's renewal of links", async move {
                 while renewals.changed().await.is_ok() {
                     renewing.renew_links(boot_now());
-                    // Shows in the node's table of tasks that this task has completed a pass.
                     record_task_progress();
                 }
             }),

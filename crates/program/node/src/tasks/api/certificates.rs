@@ -67,8 +67,6 @@ impl NodeBackend {
         })
         .await;
 
-        // The outer error is a failure of the blocking task. The inner one means that the
-        // credentials were rejected, or could not be stored.
         let status = installed
             .map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
             .map_err(|error| ApiError::new(ErrorReason::Refused, error.to_string()))?;

@@ -11,11 +11,6 @@ use twinsite_model::{NodeId, Refusal, State};
 
 /// Converts the controller's account of an address: its owner, its running move or the reasons for
 /// none (`quiet`), and the forecast of a failover.
-///
-/// The best candidate has `rank` zero. An ineligible one has no rank, and `unfit` gives the reason.
-/// `tolerated_failures` is the number of further voters that the quorum can lose.
-/// `by_leader` is false on a follower, which lacks the nodes' reports. `grade_age` is the time for
-/// which this leader has seen the grade.
 pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
     v1::Explanation {
         floating_ip: explained.ip.to_string(),
@@ -100,9 +95,6 @@ fn owner_explanation(owner: &OwnerExplanation, wire: v1::Owner) -> v1::OwnerExpl
 }
 
 /// Converts a reason why an address does not move into a code for scripts and a text for people.
-///
-/// Only `RulesForbid` carries results of the safety rules. A *lease* is the owner's time-limited
-/// right to the address.
 fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
     let (code, text, rules): (_, _, &[RuleResult]) = match reason {
         NoMoveReason::NotLeader => (
@@ -127,7 +119,6 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
                 &[],
             )
         }
-        // The meeting servers depend on this Redis.
         NoMoveReason::RedisOutage => (
             "redis-outage",
             "the upstreams fail their probes during or just after a Redis outage; a move would \
@@ -167,7 +158,6 @@ fn quiet(reason: &NoMoveReason) -> v1::QuietReason {
             ),
             &[],
         ),
-        // The new owner is committed, but the hosting provider has not changed its route yet.
         NoMoveReason::FailoverPending { why } => (
             "failover-pending",
             format!("FailoverPending: the address is not routed to its owner: {why}"),
@@ -252,15 +242,10 @@ fn forecast(state: &State, forecast: &Forecast) -> v1::Forecast {
 /// an owner or target, and `refusal` is empty if the move would begin.
 ///
 /// The predicted outage is the median of `predicted_from_moves` past moves; with none, the
-/// configured timings give it. `failed_relays` names the nodes at which kept connections have
-/// failed before.
-///
-/// `rooms`, `tunnels` and `streams` count the owner's meetings, long-lived connections and running
-/// requests. The move interrupts them, unless `keeps_connections` is set.
+/// configured timings give it.
 pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
     let name = |node: Option<NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
 
-    // Media moves too if a site's instances tell participants to send it to this address.
     let moves_media = state.spec.as_ref().is_some_and(|spec| {
         let address = spec.floating_ip(&plan.ip).map(|ip| ip.address);
         spec.sites
@@ -327,9 +312,6 @@ pub(crate) fn refusal(state: &State, refusal: &OperatorRefusal) -> ApiError {
 }
 
 /// Returns the category of a refusal, by which API clients decide what to do.
-///
-/// `Refused` wraps a refusal of the replicated state machine. The other variants are the
-/// controller's own.
 const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
     match refusal {
         OperatorRefusal::NotLeader => ErrorReason::NotLeader,
@@ -339,7 +321,6 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
             ErrorReason::UnknownNode
         }
         OperatorRefusal::UnknownSite(_) => ErrorReason::UnknownSite,
-        // `Deciding` means that a decision about the address awaits its commit.
         OperatorRefusal::OperationRunning(_) | OperatorRefusal::Deciding(_) => {
             ErrorReason::AlreadyMoving
         }
@@ -352,7 +333,6 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
             ErrorReason::NoDrill
         }
         OperatorRefusal::Refused(Refusal::DrillRunning(_)) => ErrorReason::DrillRunning,
-        // `Unwell` means that the cluster has alarms.
         OperatorRefusal::Unwell(_) | OperatorRefusal::Refused(Refusal::DrillBlocked(_)) => {
             ErrorReason::DrillBlocked
         }
@@ -364,10 +344,7 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
         ) => ErrorReason::RevisionMismatch,
         OperatorRefusal::Refused(Refusal::RequestIdReused(_)) => ErrorReason::RequestIdReused,
         OperatorRefusal::Refused(Refusal::UnknownUpstream(_)) => ErrorReason::UnknownUpstream,
-        // These have no category of their own, so only the message tells them apart. A withdrawal
-        // concerns a node's certificate. A `Fixed` address is a host's own, and never moves.
-        // `NotRecovered` is a forced move without a preceding forced recovery of the cluster.
-        // `AttestedNodeHeard` means that a node declared as powered off still reports.
+        // These have no category of their own, so only the message tells them apart.
         OperatorRefusal::Refused(_)
         | OperatorRefusal::RedisNotReady { .. }
         | OperatorRefusal::LastVoter(_)

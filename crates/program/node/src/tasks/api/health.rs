@@ -24,10 +24,9 @@ impl NodeBackend {
     /// Returns this node's view of the cluster's health.
     ///
     /// Any node responds, even without a quorum. Only the leader knows the nodes' reports and
-    /// `matched`, each member's last log index. `hears`, `links` and `diagnosis` describe this
-    /// node: the peers that it reaches, their round-trip times, and its own faults.
+    /// `matched`, each member's last log index.
     pub(crate) async fn cluster_health(&self) -> v1::ClusterHealth {
-        // A follower, or a controller that does not answer, gives empty findings. The rest of the
+        // A follower, or a controller that does not answer, gives an empty summary. The rest of the
         // response is still useful then.
         let (state, summary) = headline::summary_after_first_reports(&self.shared).await;
         let contacts = self.contacts().await.unwrap_or_default();
@@ -54,7 +53,6 @@ impl NodeBackend {
             votes: member.role == MemberRole::Voter,
             leads: status.leader == Some(*node),
             heard: self.is_heard(&contacts, *node),
-            // The connections that the host still serves from before a move or a reload.
             carried_connections: fresh_report(&contacts, *node).map(|report| report.load.carried),
             voter_fault: voter_fault(*node),
             matched: member.matched.map(|index| index.0),
@@ -188,7 +186,6 @@ pub fn reported_health(
             .iter()
             .map(|alarm| alarm_to_pb(alarm, &|node| state.node_name(node)))
             .collect(),
-        // The observed facts about each address, which may differ from the committed state.
         truths: reported::truths(state, &reports, summary),
         redis_problems: reported::redis_problems(state, contacts),
         redis: reported::redis_servers(state, &reports),

@@ -38,8 +38,7 @@ impl NodeBackend {
         request: v1::CheckHostsRequest,
         wanted: Option<ClusterSpec>,
     ) -> Vec<v1::HostCheck> {
-        // A dynamic upstream is a host name that the cluster expands to one server for each
-        // address. The written form leaves it unexpanded, and so is comparable with `wanted`.
+        // The written form leaves dynamic upstreams unexpanded, and so is comparable with `wanted`.
         let Some(spec) = self.shared.node.raft.state().spec_as_written().cloned() else {
             return Vec::new();
         };
@@ -239,7 +238,6 @@ fn inspect(
             .chain(missing_vote(shared, spec))
             .chain(no_relay)
             .collect(),
-        // The node's other tasks record further faults, such as a failing disk.
         faults: unable
             .chain(shared.node.faults.all().into_values())
             .collect(),
@@ -357,8 +355,6 @@ fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<St
     let lacks_certificate = spec.acme.is_none() && unusable.len() == spec.certificates.len();
 
     let found = eligible_ips(spec, me).filter_map(|ip| {
-        // Only an address that the node adds through netlink has an interface. That must exist and
-        // be up, and the host's network configuration must not assign the address.
         let interface = config
             .interface(ip)
             .and_then(|interface| obstacle(ip.address, &interface));

@@ -35,7 +35,7 @@ pub(super) async fn probe(
         .iter()
         .map(|it| (&it.name, UpstreamTarget::of(it)))
         .collect();
-    // A node without a proxy (a witness) sends no requests, so it need not reach the upstreams.
+    // A witness sends no requests, so it need not reach the upstreams.
     let probed: &[_] = if shared.proxy.is_some() {
         &wanted.upstreams
     } else {

@@ -14,9 +14,6 @@ use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 /// report describes is omitted; `redis_problems` gives the reason.
 ///
 /// `primary` is the role that a server claims, and `behind_bytes` refers to the first such server.
-/// `linked` means that a replica is connected, or that a primary has a replica close behind.
-/// `impairments` lists the server's faults with their remedies. `silence_ms` bounds the time since
-/// a replica's last contact with its primary. An offset is a position in the replication stream.
 pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::RedisServer> {
     let seen = reports
         .iter()
@@ -104,7 +101,6 @@ pub(super) fn refresh_upstreams(
         .collect();
 
     for upstream in upstreams {
-        // The API type has the name as a string. An invalid name could match no report.
         let Ok(name) = UpstreamName::new(upstream.name.as_str()) else {
             continue;
         };
@@ -160,10 +156,6 @@ fn media(state: &State, report: &NodeReport, media: &MediaView) -> v1::MediaProb
 
 /// Returns the observed facts about each address, which may differ from the committed state.
 ///
-/// They show which nodes hold it, which node responds to probes, and where its provider routes it.
-/// `outside` has the probes with which other nodes call the address as a client would. `media` has
-/// the probes of whether media sent to the address reaches the instances.
-///
 /// Only the leader has `reports` and a `summary`. On a follower, each entry has only its name.
 pub(super) fn truths(
     state: &State,
@@ -207,8 +199,6 @@ pub(super) fn truths(
 
         // Probes from the address's own segment do not show that clients beyond the router reach
         // it. The flag warns of that gap, unless a configured `probe_target` tests the way out.
-        // That target is a host beyond the router, to which the possible owners connect. `observer`
-        // has the details of a node's probes.
         let probers = || views().filter(|(_, view)| view.outside.is_some());
         let segment_only = ip_spec.is_none_or(|ip| ip.probe_target.is_none())
             && probers().next().is_some()

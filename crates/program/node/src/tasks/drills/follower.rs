@@ -66,7 +66,6 @@ async fn wait_for_end(drills: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
             ));
         }
 
-        // A quorum is known while this node has recent evidence of a majority of the voters.
         if !shared
             .node
             .quorum
@@ -107,8 +106,7 @@ async fn send_progress(drills: &DrillRunner, drill: DrillId, sender: &Sender) {
             .as_ref()
             .and_then(|running| state.spec.as_ref()?.node(running.runner));
 
-        // Only the node that runs the drill has its progress, so any other relays from there. The
-        // relaying node calls the runner's public API with its own certificate, from `access`.
+        // Only the node that runs the drill has its progress, so any other relays from there.
         if node.is_some_and(|node| node.id == drills.shared.node.me) {
             // The caller gets the present progress at once, unless that is of an earlier drill.
             let mut newest = drills.progress.subscribe();

@@ -54,7 +54,6 @@ pub(crate) struct ClusterAccess {
     pub cluster: ClusterName,
     /// The node's certificates.
     pub credentials: LiveCredentials,
-    /// Translations from an agreed address to the one that this host must dial.
     pub dial: DialMap,
 }
 
@@ -118,8 +117,6 @@ impl DrillRunner {
         access: CallerAccess,
         call: DrillCall,
     ) -> Result<DrillMessages, ApiError> {
-        // `mutation` has the options that all changing calls share. These two make a call depend on
-        // a revision of the whole state, or of single objects.
         if call.mutation.expected_revision.is_some() || !call.mutation.preconditions.is_empty() {
             let problem = "mutation: expected revisions are not supported, because a drill \
                            starts at any revision at which its guards hold";
@@ -293,10 +290,7 @@ impl DrillRunner {
 
     /// Converts the preview, which shows the caller the drill's steps, guards and expected outage.
     ///
-    /// The outage is the sum over all moves. `rooms` and `tunnels` count the meetings and
-    /// long-lived connections that each move affects. `keeps_connections` says whether those
-    /// connections stay open. `owner` is the node that has the floating IP before the drill.
-    /// `not_measured` names the scenario's limits that a live drill does not check.
+    /// The outage is the sum over all moves.
     fn preview_to_pb(&self, prepared: &PreparedDrill) -> v1::DrillPreview {
         let preview = &prepared.preview;
         let steps = preview.steps.iter().map(|step| v1::DrillStep {
@@ -448,7 +442,6 @@ async fn execute_drill(
     let finished = live::run(&scenario, &drill_context, &api, &probes, &mut listen).await;
     drop(probes);
 
-    // A failed drill has a result too. `broken` lists its failures, one line each.
     let LiveDrillResult { outcome, report } = finished;
     tracing::info!(
         %drill,

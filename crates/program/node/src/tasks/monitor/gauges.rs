@@ -53,13 +53,11 @@ fn write_node(
     }
 
     page.gauge("twinsite_leads", u64::from(leads));
-    // A quorum is known while this node's last evidence of one is recent.
     let quorum = shared
         .node
         .quorum
         .is_known::<TokioRuntime>(&timing(&shared.node.raft));
     page.gauge("twinsite_quorum_known", u64::from(quorum));
-    // The store records which upstream hosts each meeting room. It is up if it accepts writes.
     let store = matches!(
         *shared.sessions.store_status().borrow(),
         StoreStatus::Up { .. }
@@ -83,13 +81,10 @@ fn write_node(
         }
     }
 
-    // The relay passes the packets of carried connections. A witness has no relay.
     page.gauge(
         "twinsite_carried_connections",
         u64::from(shared.relay.as_ref().map_or(0, HostRelay::carried)),
     );
-    // A pause suspends automatic moves. The revision is the version of this node's replicated
-    // state.
     page.gauge("twinsite_paused", u64::from(state.pause.is_some()));
     page.gauge("twinsite_revision", state.revision.0);
 }
@@ -126,7 +121,7 @@ fn write_floating_ips(page: &mut MetricsPage, shared: &NodeShared, state: &State
 
 /// Adds the cluster's verdict on each upstream, and this node's own probe result.
 ///
-/// An upstream has one series for each possible verdict. The series of the agreed verdict is 1.
+/// An upstream has one series for each possible verdict.
 fn write_upstreams(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
     page.begin("twinsite_upstream_verdict", "gauge");
     for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
@@ -154,7 +149,6 @@ fn write_upstreams(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
         }
     }
 
-    // The opinions are this node's own probe results, which may differ from the verdicts.
     page.begin("twinsite_upstream_probe_healthy", "gauge");
     let statuses = shared.probes.opinions().borrow().clone();
     for (upstream, status) in &statuses {
@@ -218,14 +212,11 @@ fn write_redis(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
         page.gauge("twinsite_redis_server_replicas", replicas);
         page.gauge("twinsite_redis_server_offset_bytes", server.offset);
         page.gauge("twinsite_redis_server_keys", server.keys);
-        // This is the time since a replica's last contact with its primary.
         if let Some(silence) = server.silence {
             page.gauge("twinsite_redis_server_silence_seconds", silence.as_secs());
         }
     }
 
-    // The endpoint is a separate process, which sends its counts to this node. `waiting` counts the
-    // commands without a reply yet. `away_ms` is the time for which no server has been available.
     if let Some(counts) = shared.redis.endpoint() {
         page.gauge("twinsite_redis_endpoint_clients", counts.clients);
         page.gauge("twinsite_redis_endpoint_waiting", counts.waiting);
@@ -238,9 +229,6 @@ fn write_redis(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
             counts.away_ms / 1_000,
         );
 
-        // These metrics count commands. An unanswered command got no server's reply in time. A lost
-        // connection leaves a command's outcome unknown, or has the command repeated. A stale reply
-        // came from the cache while no server was available.
         page.counter("twinsite_redis_endpoint_answered_total", counts.answered);
         page.counter(
             "twinsite_redis_endpoint_unanswered_total",

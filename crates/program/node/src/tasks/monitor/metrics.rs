@@ -54,7 +54,6 @@ pub(crate) async fn serve(
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             recorder.run_upkeep();
-            // Note the time of this pass in the node's table of tasks.
             record_task_progress();
         }
     };
@@ -83,14 +82,11 @@ async fn respond(
 ) -> Response<Full<Bytes>> {
     let (status, body) = match path {
         "/metrics" => {
-            // The headline says whether clients are served. It is `None` unless this node leads.
             let headline = headline::of_leader(shared).await;
             let mut page = MetricsPage::default();
-            // A witness node only votes, and has no proxy.
             if let Some(proxy) = &shared.proxy {
                 proxy.write_metrics(&mut page);
             }
-            // The gauges show this node's view of the cluster.
             gauges::write(&mut page, shared, headline.as_ref());
             (StatusCode::OK, with_help(&(handle.render() + page.text())))
         }

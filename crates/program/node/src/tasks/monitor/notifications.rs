@@ -110,8 +110,7 @@ impl Notifier {
     /// Turns notices and committed events into messages, until the channel of notices closes.
     ///
     /// Alarms are only collected as they arrive. Each tick reports the changed alarms, and the loss
-    /// or the return of the quorum. `record_task_progress` notes the time of each pass in the
-    /// node's table of tasks.
+    /// or the return of the quorum.
     async fn run(&self, mut notices: broadcast::Receiver<Notice>) {
         let raft = &self.shared.node.raft;
         let (_, mut changes) = raft.subscribe();
@@ -126,7 +125,6 @@ impl Notifier {
         let mut held = HeldMoves::default();
         // The notifications that wait for a headline.
         let mut unsent = Vec::new();
-        // The end of the silence that follows a lost quorum.
         let mut quiet_until = BootTime::default();
         let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
         let mut outages = OutageMessages::new(TokioRuntime::wall_now());
@@ -206,7 +204,7 @@ impl Notifier {
         let state = raft.state();
         let timing = timing(raft);
         let now = TokioRuntime::boot_now();
-        // The summary groups the alarms by cause. A follower has neither a summary nor a term.
+        // A follower has neither a summary nor a term.
         let summary = headline::summary(controller_task, Arc::clone(&state)).await;
         let headline = summary
             .as_ref()
@@ -406,9 +404,8 @@ impl Notifier {
 
     /// Reports the end of a move, or a change of the specification that has failed its trial.
     ///
-    /// A move is `Verified` if a probe from outside has reached the new owner. If the address had
-    /// an owner before, such a move goes into `held`, and `report_alarms` sends its message. The
-    /// notification about any other move goes into `unsent`.
+    /// If the address had an owner before, such a move goes into `held`, and `report_alarms` sends
+    /// its message. The notification about any other move goes into `unsent`.
     fn event(
         &self,
         event: &Event,

@@ -46,7 +46,7 @@ pub(crate) enum PeerProbeResult {
 /// one peer accepts it and none rejects it, or that it has no peers.
 ///
 /// Reloads the certificate on each call, because it may have been the cause and may have been
-/// replaced since. `loaded` is the configuration from this host's files.
+/// replaced since.
 pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<String> {
     // A renewal may have stored a newer certificate than the configured one.
     let credentials = match CredentialFiles::of(&loaded.node).newest(TokioRuntime::wall_now()) {
@@ -107,7 +107,6 @@ struct PeerProber<'a> {
     /// The client of the TLS step; `None` if the credentials are unusable, which skips that step.
     handshake: Option<TlsProbe>,
     transport: GrpcTransport,
-    /// Translates a peer's address in the specification into the one that this host connects to.
     dial: &'a DialMap,
 }
 
@@ -135,7 +134,6 @@ impl PeerProber<'_> {
             address: node.peer.to_string(),
         };
 
-        // `Urgent` is the class of small messages, such as heartbeats and votes.
         match self
             .transport
             .exchange(&to, RaftTrafficClass::Urgent, greeting, TIMEOUT)
@@ -159,7 +157,7 @@ impl PeerProber<'_> {
 /// with the remedy.
 ///
 /// A refusal by any peer comes first. Otherwise the result is `None` if one peer accepts this node,
-/// or if there are no peers. `certificate_problem` is the problem with this node's certificate.
+/// or if there are no peers.
 fn reason(
     me: &str,
     answers: &[(&NodeSpec, PeerProbeResult)],

@@ -80,9 +80,6 @@ fn running_stand_in() -> Option<Pid> {
 
 /// Passes SIGHUP, and SIGTERM once `ended` is cancelled, to the present node. Returns when no node
 /// runs any more. That is an error unless this process was told to end.
-///
-/// The node is found through its control socket in the data directory `data`, so the successor must
-/// already listen there. SIGTERM or SIGINT to this process cancels `ended`.
 pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(), NodeError> {
     let failed = |source| NodeError::System {
         what: "catch signals",

@@ -123,8 +123,7 @@ impl Predecessor {
     /// `caller` is the waiting `twinsite reload`, which gets its response before any retry.
     async fn start_successor(&self, mut caller: Option<ControlStream>) -> Result<(), NodeError> {
         let start = async |program: &Path| {
-            // A start succeeds once the successor listens on the control socket. A stand-in passes
-            // its PID along, so that later processes do not become stand-ins too.
+            // A stand-in passes its PID along, so that later processes do not become stand-ins too.
             let started = successor::start(program, &self.data, self.is_stand_in).await;
             match &started {
                 // The successor becomes the service's main process.
@@ -168,7 +167,6 @@ impl Predecessor {
             };
 
             if let Some(mut caller) = caller.take() {
-                // The reload continues even if the caller has gone.
                 drop(caller.send(&response).await);
             }
 
@@ -257,8 +255,8 @@ impl Predecessor {
             .map(|(place, count)| (place.into(), count))
             .collect();
 
-        // A silence is the time since a tunnel last got data from an upstream. A short one shows
-        // the node that the upstream does not hang. Only older versions send `None`.
+        // A short silence shows the node that the upstream does not hang. Only older versions send
+        // `None`.
         let silences = Some(host.proxy.upstream_silences());
         let request = Request::Carrying {
             connections: self.connections(),
@@ -284,7 +282,6 @@ impl Predecessor {
                     .await;
                 close
             }
-            // The other responses name nothing to close.
             _ => Vec::new(),
         };
 

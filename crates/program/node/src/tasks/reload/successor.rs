@@ -31,9 +31,7 @@ pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io:
         .arg(program)
         .args(std::env::args_os().skip(1));
 
-    // Without a service manager, this process may stay as a stand-in (`is_stand_in`), which passes
-    // signals on to the running node. Later processes get the stand-in's PID, so that they start no
-    // second one.
+    // Later processes get the stand-in's PID, so that they start no second one.
     shell.envs(is_stand_in.then(|| (STAND_IN_VARIABLE, std::process::id().to_string())));
 
     // `WATCHDOG_PID` names this process, so with it the successor would not ping systemd.

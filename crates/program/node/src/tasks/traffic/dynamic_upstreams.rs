@@ -32,10 +32,8 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
     let mut ticks = interval(LOOKUP_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-    // The name and the `host:port` of each upstream that this node resolves.
     let mut mine = BTreeMap::new();
     loop {
-        // The node's table of tasks shows the time of the last completed pass.
         record_task_progress();
         tokio::select! {
             _ = ticks.tick() => {

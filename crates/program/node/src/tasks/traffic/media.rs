@@ -107,13 +107,10 @@ impl MediaForwarder {
             return self.probes.configure(Vec::new());
         }
 
-        // The plan gives each instance its ports, of which one is for probes. If the ports do not
-        // suffice, the plan is empty and nothing is probed.
+        // If the ports do not suffice, the plan is empty and nothing is probed.
         let plan = MediaPlan::of(spec).unwrap_or_default();
         let mut targets = Vec::new();
 
-        // `first_entrances` omits the further addresses of a service, which carry no media. A
-        // `Loopback` address exists on one machine only, for the demo and for tests.
         for ip in spec
             .first_entrances()
             .filter(|ip| ip.provider != ProviderKind::Loopback)
@@ -121,8 +118,7 @@ impl MediaForwarder {
             let owner = state
                 .owner(&ip.name)
                 .and_then(|owner| spec.node(owner.node));
-            // The instances on the owner's host use the address only if their site floats. That
-            // host is recognised by `peer`, the owner's address for other nodes.
+            // The instances on the owner's host use the address only if their site floats.
             let owner_host = owner
                 .filter(|node| spec.site(&node.site).is_some_and(floats))
                 .map(|node| node.peer.ip());
@@ -210,7 +206,6 @@ impl DesiredMediaRules {
                 }
 
                 // The rules reach other hosts only if the kernel's forwarding sysctl is on.
-                // `setting` is the name of that sysctl if it is off.
                 let setting = self
                     .rules
                     .iter()
@@ -375,7 +370,6 @@ impl RoomReconnector {
         if !is_stale {
             return;
         }
-        // A node that only votes has no proxy, and so no tunnels.
         let Some(proxy) = proxy else {
             return;
         };

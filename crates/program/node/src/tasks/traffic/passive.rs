@@ -30,7 +30,6 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
     let mut rooms = sessions.subscribe();
     let mut failures = proxy.upstream_failures();
     let mut live = tokio::time::interval(LIVE_REPORT_INTERVAL);
-    // This node's own probe results. Each review compares them with those of the last review.
     let opinions = probes.opinions();
     let mut reviews = tokio::time::interval(REVIEW_INTERVAL);
     reviews.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -39,7 +38,6 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
     let mut doubts = Doubts::default();
 
     loop {
-        // The node's table of tasks shows the time of the last completed pass.
         record_task_progress();
         tokio::select! {
             failed = failures.recv() => match failed {

@@ -125,7 +125,6 @@ impl InstanceRestarter {
                 return;
             };
 
-            // The node's table of tasks shows the time of the last completed pass.
             record_task_progress();
             let next = self.next(&self.raft.state(), &outdated, &passed_over);
             // Another instance is next, so its wait begins. Once none is left, the skipped ones get
@@ -246,12 +245,9 @@ impl InstanceRestarter {
             .as_ref()
             .filter(|spec| !spec.policy.observe_only)?;
         let site = &spec.node(self.me)?.site;
-        // This is the site's own address, or a floating IP that the site has now and is configured
-        // to announce.
         let expected = state.expected_announcement(site);
         // The verdicts have the cluster's time, which may be ahead of this host's clock.
         let now = TokioRuntime::wall_now().max(state.wall);
-        // The nodes share their proxies' connection counts through `sessions`.
         let connections = self.sessions.connections();
 
         let is_ours =

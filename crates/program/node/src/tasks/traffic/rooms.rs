@@ -88,9 +88,6 @@ impl Proposer for LogProposer {
                 .leader
                 .ok_or(PinProposalError::NoLeader)?;
 
-            // The author is this node. Only commands from the API have a caller's request id.
-            // `expected_revision` and `preconditions` would demand a certain version of the state
-            // or of its objects, and this command demands none.
             let proposal = Proposal {
                 at: TokioRuntime::wall_now(),
                 by: node_as_author(&self.name),

@@ -27,9 +27,6 @@ const SMALL_BODY_BYTES: u64 = 16 * 1024;
 
 /// Serves one stream: gets the response of the request's route, and sends it. A failure resets the
 /// stream. The future must run inside `with_stall_timeout`.
-///
-/// `core` is the state of the worker thread, and `context` is that of the connection. `buffers`
-/// creates the charges of the connection's streams.
 #[allow(
     clippy::manual_async_fn,
     reason = "the future must not store its arguments twice"

@@ -30,8 +30,6 @@ const SEND_BUFFER_BYTES: usize = 64 * 1024;
 type Transport = FloodGuard<ClientStream>;
 
 /// A future that serves the connection until it ends.
-///
-/// `core` is the state of the worker thread, and `context` is that of the connection.
 pub(crate) struct Http2Server {
     core: Rc<Core>,
     context: Rc<Context>,

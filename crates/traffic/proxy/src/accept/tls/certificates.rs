@@ -80,8 +80,6 @@ impl LoadedCertificate {
         let (hosts, [begins, expires]) =
             names_and_times(leaf).map_err(|problem| content_error(chain_path, problem))?;
 
-        // The parser silently skips some sections, such as `TRUSTED CERTIFICATE`. `read` rejects a
-        // chain file that would thus lose a certificate. Here only the key is needed.
         let pem = twinsite_connector::read_lenient_pem(key_path).map_err(|source| {
             CertificateError::Read {
                 path: key_path.to_owned(),
@@ -317,7 +315,6 @@ pub(super) mod tests {
         ];
 
         let certificates = [Certificates::new(all.iter())];
-        // Each case has the requested name, and the index of its certificate in `all`.
         for (name, expected) in [
             (Some("meet.example.org"), 0),
             (Some("ALSO.example.org."), 0),

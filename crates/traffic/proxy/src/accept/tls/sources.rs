@@ -34,7 +34,6 @@ pub(super) enum AutomaticSource {
 impl CertificateSources {
     /// Returns the certificates that this state makes a node load.
     pub(crate) fn of(state: &State) -> Self {
-        // A new cluster has no certificates until its first specification is applied.
         let Some(spec) = &state.spec else {
             return Self::default();
         };

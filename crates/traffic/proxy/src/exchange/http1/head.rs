@@ -75,7 +75,6 @@ fn parse<'a>(
         .and_then(|code| StatusCode::from_u16(code).ok())
         .ok_or(ProtocolViolation::Head)?;
 
-    // httparse gives only the minor version.
     let version = if parsed.version == Some(1) {
         Version::HTTP_11
     } else {

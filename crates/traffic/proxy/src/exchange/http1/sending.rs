@@ -92,7 +92,6 @@ impl RequestWriter {
         };
         request.headers.each(&mut line);
 
-        // A body that is known to be empty counts as no body.
         let body = body.filter(|body| !body.is_end_stream());
 
         // The headers above have no length or transfer coding, so those follow from the body.

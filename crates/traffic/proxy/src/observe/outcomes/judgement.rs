@@ -257,7 +257,6 @@ fn is_failing(scope: OutcomeScope, clients: &Clients, served: &BTreeSet<IpAddr>)
         .iter()
         .filter(|(_, history)| fails(history.window, FAULT_SHARE))
         .collect();
-    // The worst client has failed in the most seconds, and comes last.
     failing.sort_by_key(|(_, history)| history.failed_seconds.count_ones());
     let Some((worst_client, _)) = failing.last().copied() else {
         return false;

@@ -179,8 +179,6 @@ fn describe(
     };
 
     let upstream = &table.of_route_by_id(route, upstream)?.name;
-    // The cause is the most frequent failure when the fault began. `Unavailable` means that the
-    // proxy got no valid response, and sent a 502 or 503.
     let symptom = match fault.cause {
         Outcome::ErrorStatus => "get 5xx responses from",
         Outcome::Late => "time out at",
@@ -189,9 +187,6 @@ fn describe(
         Outcome::Served | Outcome::Rejected | Outcome::Unanswered => "get no response from",
     };
 
-    // `Late` means that one of the route's limits for the response head has passed:
-    // `response_timeout` or `eject_latency`. `Unanswered` means that the client left without a
-    // response head, or has long been waiting for one.
     let is_slow = matches!(fault.cause, Outcome::Late | Outcome::Unanswered);
     let timeout_advice = if is_slow {
         "; if the route is meant to be slow, raise its response_timeout"

@@ -1,4 +1,4 @@
-//! Finds files below a *root*, the directory that a route names, without leaving that directory.
+//! Finds files below a route's root without leaving that directory.
 
 use crate::accept::admission::LogThrottle;
 use std::cell::RefCell;
@@ -98,8 +98,7 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
 /// Returns whether a path below a root is a directory; `None` if the path is absent, leads out of
 /// the root, or cannot be tested. The call blocks.
 ///
-/// Routing asks this for `try_files`, with which a condition or a rewrite takes the first existing
-/// path of a list. That test publishes no content, so the permissions of the file do not matter.
+/// The test publishes no content, so the permissions of the file do not matter.
 fn is_directory(root: &Path, path: &str) -> Option<bool> {
     use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, NotFound};
     static LOG: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::new);

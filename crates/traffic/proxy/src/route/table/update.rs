@@ -20,7 +20,6 @@ use twinsite_model::{ClusterSpec, RouteName, SiteName, State, UpstreamName, Verd
 pub(crate) struct TableStats {
     pub(crate) routes: StatsRegistry,
     pub(crate) upstreams: StatsRegistry,
-    /// Number of worker threads, each of which has its own counters.
     pub(crate) cores: usize,
 }
 
@@ -75,8 +74,6 @@ impl RoutingTable {
             );
         }
 
-        // `acme` has the automatic certificates, and the challenges that prove control of their
-        // host names. Ticket keys let clients resume TLS sessions.
         let affects_tls =
             is_rebuilt || before.acme != state.acme || before.ticket_keys != state.ticket_keys;
         if affects_tls {
@@ -191,7 +188,6 @@ impl RoutingTable {
             Selection {
                 set,
                 balance,
-                // A set is uneven if its members have different weights.
                 is_uneven: sets[set].is_uneven,
             }
         };

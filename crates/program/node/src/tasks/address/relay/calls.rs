@@ -21,8 +21,7 @@ impl HostRelay {
         if !spec.media.forward {
             return Vec::new();
         }
-        // The plan assigns each instance its media ports. Validation ensures that a plan exists
-        // whenever a site announces a floating IP.
+        // Validation ensures that a plan exists whenever a site announces a floating IP.
         let Ok(plan) = MediaPlan::of(&spec) else {
             return Vec::new();
         };

@@ -63,7 +63,6 @@ pub(crate) struct AlarmTracker {
 enum LastMessage {
     /// The alarm is new, or another leader may have sent the last message.
     Unknown,
-    /// The alarm is active.
     Raised,
     /// The alarm comes and goes, so its repetitions are not reported.
     Flapping,
@@ -119,8 +118,8 @@ impl AlarmTracker {
     /// Compares the active alarms, by subject, with the last messages. Returns the messages to
     /// send, each with its subject, and records them as sent. A follower gets none.
     ///
-    /// `lease` is the duration of an owner's lease on a floating IP. An ended alarm stays open
-    /// until the caller reports the delivery of its end with `confirm_deliveries`.
+    /// An ended alarm stays open until the caller reports the delivery of its end with
+    /// `confirm_deliveries`.
     pub(super) fn compare(
         &mut self,
         active: &BTreeMap<String, Notification>,

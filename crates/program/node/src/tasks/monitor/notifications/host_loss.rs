@@ -13,8 +13,7 @@ const HOLD_MAX: Duration = Duration::from_secs(30);
 /// recorded.
 const HOLD_MIN: Duration = Duration::from_millis(200);
 
-/// The moves whose former owners may be lost. Each is verified: a probe from outside has reached
-/// the new owner.
+/// The moves whose former owners may be lost.
 #[derive(Debug, Default)]
 pub(super) struct HeldMoves(Vec<HeldMove>);
 

@@ -83,7 +83,6 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
             )
             .part_of(Some("failover-ended")),
         ),
-        // With `observe_only`, the leader only reports the move that it would have begun.
         Notice::WouldHave(decision) => Some(Notification::new(
             NotificationUrgency::Note,
             "would-have-moved",
@@ -106,8 +105,6 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
             rules,
             unfit,
         } => {
-            // `rules` has the results of the safety rules for the best candidate. `unfit` has one
-            // line for each node that is no candidate. An operator has waived an `overridden` rule.
             let failed = rules
                 .iter()
                 .filter(|rule| !rule.satisfied && !rule.overridden);
@@ -128,7 +125,6 @@ pub fn of_notice(notice: &Notice, name: NodeNameLookup<'_>) -> Option<Notificati
         }
         Notice::AlarmRaised(alarm) => Some(raised(alarm, name)),
         Notice::AlarmCleared(alarm) => {
-            // `as_str` gives the alarm's name, and `describe_alarm` its title and remedy.
             Some(cleared(alarm.as_str(), &describe_alarm(alarm, name).0))
         }
         Notice::Decided(_) | Notice::NearlyMoved { .. } | Notice::LeadershipMoves { .. } => None,
@@ -217,15 +213,13 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
         .as_ref()
         .map_or_else(|| "no node".to_owned(), |owner| name(owner.node));
 
-    // The title names the outage only if one was recorded and has ended. `outage_to_pb` converts to
-    // the API's type, which has `length_ms`. With zero as the present time, that method gives zero
-    // for a running outage.
+    // The title names the outage only if one was recorded and has ended. With zero as the present
+    // time, that method gives zero for a running outage.
     let outage = match state
         .outage_of(operation)
         .map(|outage| outage_to_pb(&outage))
     {
         Some(outage) if outage.length_ms(0) > 0 => {
-            // `at_least` marks a length that is only a lower bound.
             let length = outage_length(outage.length_ms(0), outage.at_least);
             format!(", after an outage of {length}")
         }

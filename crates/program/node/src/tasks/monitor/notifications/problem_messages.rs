@@ -16,10 +16,8 @@ pub(super) const NO_QUORUM: &str = "no-quorum";
 /// Returns the message of each raised alarm by its subject, a key that stays the same when the
 /// alarm's details change.
 ///
-/// `summary` groups the alarms into problems. A problem's `conditions` are the alarms that it
-/// explains, and `unserved` the floating IPs that it keeps from being served. People get one
-/// message for each problem, and the messages that are `part_of` it go only to programs. Without a
-/// summary, people get a message for each alarm. Only the leader has a summary.
+/// People get one message for each problem, and the messages that are `part_of` it go only to
+/// programs. Without a summary, people get a message for each alarm. Only the leader has a summary.
 pub fn of_alarms(
     state: &State,
     summary: Option<&Summary>,

@@ -79,7 +79,6 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
         )
         .await;
 
-        // `Err` is a failed call, and `Ok(None)` is a node that lacks the key.
         let all_responded = results.iter().all(Result::is_ok);
         if let Some(key) = results.into_iter().flatten().flatten().next() {
             let copy = key.clone();
@@ -108,7 +107,6 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
 
     loop {
-        // The node's table of tasks shows the time of the last completed pass.
         record_task_progress();
         sleep(CHECK_INTERVAL).await;
         for id in shared.node.raft.state().acme.keys() {

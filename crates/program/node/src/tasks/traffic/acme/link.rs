@@ -113,9 +113,7 @@ impl NodeLink {
     /// Adds the TXT records of DNS challenges if `change.adds` is set, and otherwise removes them.
     /// Uses this host's credentials.
     ///
-    /// `Ovh` calls the DNS API of the hosting company OVH, and `Exec` runs the operator's program
-    /// of `[provider.dns]`. Fails if this host's `node.toml` lacks the provider's table, or if the
-    /// provider fails.
+    /// Fails if this host's `node.toml` lacks the provider's table, or if the provider fails.
     async fn call_dns_provider(
         &self,
         provider: DnsProviderKind,

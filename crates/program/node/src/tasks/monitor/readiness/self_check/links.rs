@@ -27,8 +27,7 @@ const EDGES_PER_INTERVAL: usize = 4;
 /// which raises an alarm. The node stays ready. Never returns.
 ///
 /// A round probes one port of one voter. It probes all voters after a timeout, while the fault
-/// lasts, or without a quorum. `dial` translates their addresses into those that this host connects
-/// to.
+/// lasts, or without a quorum.
 pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
     let mut round = 0_usize;
     let mut fault = None;
@@ -36,7 +35,6 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         round = round.wrapping_add(1);
-        // Until the replicated state has a specification, it names no voters to probe.
         let Some(spec) = shared.node.raft.state().spec.clone() else {
             continue;
         };
@@ -53,7 +51,6 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
 
         // The turn counts only the rounds that this node runs. It is `None` without targets.
         let turn = (round / period(&spec, shared.node.me)).checked_rem(targets.len());
-        // A quorum is known while this node has recent evidence of one.
         let has_quorum = shared
             .node
             .quorum
