@@ -52,7 +52,7 @@ pub use observe::outside::{
 pub use observe::paths::quality::{
     PATH_CHECK_INTERVAL, PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSize,
 };
-pub use observe::paths::{HostNetwork, HostSurvey, PathFindings, PathMonitor};
+pub use observe::paths::{HostNetwork, HostSurvey, PathMonitor, PathObservations};
 pub use observe::report_builder::{
     ClientActivity, HostFacts, HostObservations, PreflightFailures, ProxyFacts, ReportBuilder,
     unable_to_serve,

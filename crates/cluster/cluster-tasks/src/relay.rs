@@ -310,7 +310,7 @@ impl Relay {
         self.0.busy.notify_one();
     }
 
-    /// Takes a keeper's finding, if it is about this host.
+    /// Takes a keeper's observation, if it is about this host.
     fn record_delivery(&self, end: RelayEnd, delivers: bool, keeper: NodeId) {
         let mut faults = self.0.faults.lock();
         let is_own = keeper == self.0.me;

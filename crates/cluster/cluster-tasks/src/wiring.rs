@@ -103,7 +103,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             supervisor.permanent("the pings of the other nodes", pings),
             supervisor.permanent("the change of the election timings", elections),
             supervisor.permanent("the membership reconciler", membership.run(stop.clone())),
-            // It is vital, because a stale finding could move an address.
+            // It is vital, because a stale observation could move an address.
             supervisor.permanent("the monitor of the paths", inputs.paths.run()),
         ]
     }

@@ -24,7 +24,7 @@ pub struct StateChange {
 }
 
 /// Stream of state changes. The buffer is bounded: a slow reader gets an error and never blocks the
-/// writer.
+/// state machine.
 #[derive(Debug)]
 pub struct StateSubscription {
     changes: broadcast::Receiver<Arc<StateChange>>,

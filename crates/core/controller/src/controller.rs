@@ -314,7 +314,7 @@ impl Controller {
         self.inherited_alarms = alarms;
     }
 
-    /// Returns the findings for the other nodes. Empty on a follower.
+    /// Returns the digest for the other nodes. Empty on a follower.
     pub fn health_digest(&self) -> HealthDigest {
         let Some(leader_term) = &self.leader_term else {
             return HealthDigest::default();

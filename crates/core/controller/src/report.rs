@@ -279,8 +279,8 @@ pub struct ProviderDigest {
     pub requests: RequestLog,
 }
 
-/// The leader's findings that other nodes act on. Every node receives them in response to its own
-/// report.
+/// The leader's conclusions that other nodes act on. Every node receives them in response to its
+/// own report.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HealthDigest {
     /// The addresses that their owners should announce again, because observers fail.

@@ -34,7 +34,7 @@ pub(crate) fn escaped(text: &str, bytes_max: usize) -> String {
     line
 }
 
-/// Escapes the control characters that JSON and TOML writers leave in their strings.
+/// Escapes the control characters that JSON and TOML serialisers leave in their strings.
 pub fn printable_document(document: &str) -> String {
     let mut printable = String::new();
     for character in document.chars() {

@@ -52,7 +52,7 @@ pub enum Effect {
     Unchanged,
     /// The same request was already applied, at this revision.
     Repeated(Revision),
-    /// The room's placement after a `PinRoom`, which may come from an earlier writer.
+    /// The room's placement after a `PinRoom`, which may come from another node.
     Placed(Pin),
     /// A move began.
     Began(OperationId),
@@ -101,7 +101,7 @@ impl State {
 
         let has_changed = match effect {
             Effect::Unchanged | Effect::Repeated(_) => false,
-            // Without an event, an earlier writer has placed the room.
+            // Without an event, another node has placed the room.
             Effect::Placed(_) => !events.is_empty(),
             Effect::Done | Effect::Began(_) => true,
         };

@@ -230,13 +230,13 @@ pub enum Command {
         upstream: UpstreamName,
         /// The placement that may be overwritten (a failed upstream).
         replace: Option<UpstreamName>,
-        /// The writer's session token; refused if the store has seen a newer one.
+        /// The placing node's session token; refused if the store has seen a newer one.
         token: Token,
     },
     /// Confirms rooms that are in use.
     TouchRooms {
         rooms: Vec<RoomKey>,
-        /// The writer's session token.
+        /// The placing node's session token.
         token: Token,
     },
     /// Removes rooms that were unused for the configured time.

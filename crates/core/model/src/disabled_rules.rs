@@ -34,7 +34,7 @@ pub enum DisabledRule {
     ReleasedBeforeStopped,
     /// Lease client: mistakes the completion of an earlier stop for that of the newest.
     AnyStopCounts,
-    /// Session store: a writer's token is not compared with the newest.
+    /// Session store: a node's session token is not compared with the newest.
     ForgetTokenCheck,
     /// Floating IP driver: counts an address as released before its worker has released it.
     StopNotWaitedFor,
@@ -158,9 +158,9 @@ pub enum DisabledRule {
     LastEntranceCloses,
     /// Forecast: counts every voter that reports, whatever its disk and its links.
     HeardVoterCounts,
-    /// Writers: a new writer gets connections before the nodes have left the former writer.
+    /// Writers: a new writer gets connections before the nodes have left the former node.
     WriterNotWaitedFor,
-    /// Writers: a node without a quorum keeps its writer, although another server passes too.
+    /// Writers: a node without a quorum keeps its node, although another server passes too.
     WriterRivalIgnored,
 }
 

@@ -1,9 +1,9 @@
 //! Sentences whose meaning a released version stores in the log, or sends to other nodes, without a
 //! typed field.
 //!
-//! Only this module reads such a sentence, and decisions use the enum that it returns. The writers
-//! take their words from here too. These words are a part of the format: a change would break
-//! clusters with older nodes or older logs.
+//! Only this module reads such a sentence, and decisions use the enum that it returns. The
+//! producers take their words from here too. These words are a part of the format: a change would
+//! break clusters with older nodes or older logs.
 
 /// The line in a move's evidence which marks the move as an attempt, because only probes showed the
 /// fault.

@@ -66,14 +66,14 @@ pub fn flush() {
     }
 }
 
-/// A message for the writer thread.
+/// A message for the logging thread.
 enum Entry {
     Line(Vec<u8>),
     /// Acknowledged when all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
-/// Queue of lines for the writer thread.
+/// Queue of lines for the logging thread.
 struct LineQueue {
     entries: SyncSender<Entry>,
     /// Number of lines that were dropped and not reported yet.
@@ -83,10 +83,10 @@ struct LineQueue {
 impl LineQueue {
     fn start(output: impl Write + Send + 'static) -> Self {
         let (entries, waiting) = sync_channel(LINES_MAX);
-        let writer = thread::Builder::new().name("log".to_owned());
+        let builder = thread::Builder::new().name("log".to_owned());
         // If the thread fails to start, the channel closes and log lines are lost. That is no
         // reason to end the process.
-        drop(writer.spawn(move || write_lines(&waiting, output)));
+        drop(builder.spawn(move || write_lines(&waiting, output)));
         Self {
             entries,
             dropped: AtomicU64::new(0),

@@ -37,7 +37,7 @@ const JSON: &str = "report.json";
 const JUNIT: &str = "report.xml";
 const SCENARIO: &str = "scenario.toml";
 const LOGS: &str = "logs";
-/// Name prefix of an unfinished entry. The writer's PID and start time follow it.
+/// Name prefix of an unfinished entry. The writing process's PID and start time follow it.
 const NEW: &str = ".new-";
 /// Maximum length of the scenario name within an entry's name.
 const NAME_MAX: usize = 64;

@@ -37,7 +37,7 @@ pub enum Rule {
     AnnouncedFollows,
     /// A new room is placed only where a quorum is known to exist.
     QuorumFirst,
-    /// A recently emptied session store places a room only after the writer asked all peers.
+    /// A recently emptied session store places a room only after the node asked all peers.
     PeersFirst,
     /// No client of the managed Redis gets a response from a former primary.
     OnePrimary,

@@ -328,13 +328,13 @@ mod tests {
         );
     }
 
-    /// Writers announce different tokens concurrently and repeatedly, as the nodes of a site may.
+    /// Threads announce different tokens concurrently and repeatedly, as the nodes of a site may.
     #[test]
-    fn the_newest_token_wins_among_concurrent_writers() {
+    fn the_newest_token_wins_among_concurrent_announcers() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("announced");
         for round in 0..25_u64 {
-            let writers = (0..8_u8).map(|last| {
+            let threads = (0..8_u8).map(|last| {
                 let path = path.clone();
                 std::thread::spawn(move || {
                     let wanted = announcement(last, round * 8 + u64::from(last) + 1);
@@ -344,8 +344,8 @@ mod tests {
                     }
                 })
             });
-            for writer in writers.collect::<Vec<_>>() {
-                writer.join().unwrap();
+            for thread in threads.collect::<Vec<_>>() {
+                thread.join().unwrap();
             }
 
             let token = fs::read_to_string(token_path(&path)).unwrap();

@@ -9,7 +9,7 @@
 use crate::commands::{CommandClass, classify};
 use crate::dispatch::Dispatcher;
 use crate::frame::{CommandArguments, RespError, Scanner, command, line};
-use crate::listener::{ClientReader, ClientWriter};
+use crate::listener::{ClientReadHalf, ClientWriteHalf};
 use crate::outbox::Outbox;
 use crate::request::Request;
 use crate::server_connections::ServerConnections;
@@ -36,7 +36,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_millis(100);
 
 /// Serves a client until it disconnects.
 pub(crate) async fn serve(
-    (from, to): (ClientReader, ClientWriter),
+    (from, to): (ClientReadHalf, ClientWriteHalf),
     servers: Rc<ServerConnections>,
     id: u64,
 ) {
@@ -65,7 +65,7 @@ struct CommandBatch {
 }
 
 struct Client {
-    from: ClientReader,
+    from: ClientReadHalf,
     dispatcher: Dispatcher,
     outbox: Rc<Outbox>,
     /// A command that waits for all earlier replies, or for a query about it. No other is read

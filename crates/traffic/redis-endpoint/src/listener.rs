@@ -13,12 +13,12 @@ pub enum RedisEndpointListener {
 }
 
 /// Read half of a client connection.
-pub(crate) type ClientReader = Either<tcp::OwnedReadHalf, unix::OwnedReadHalf>;
+pub(crate) type ClientReadHalf = Either<tcp::OwnedReadHalf, unix::OwnedReadHalf>;
 /// Write half of a client connection.
-pub(crate) type ClientWriter = Either<tcp::OwnedWriteHalf, unix::OwnedWriteHalf>;
+pub(crate) type ClientWriteHalf = Either<tcp::OwnedWriteHalf, unix::OwnedWriteHalf>;
 
 impl RedisEndpointListener {
-    pub(crate) async fn accept(&self) -> io::Result<(ClientReader, ClientWriter)> {
+    pub(crate) async fn accept(&self) -> io::Result<(ClientReadHalf, ClientWriteHalf)> {
         Ok(match self {
             Self::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;

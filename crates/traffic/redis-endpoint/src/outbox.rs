@@ -3,7 +3,7 @@
 //! Replies can be ready out of order, because the endpoint answers some commands itself while
 //! earlier ones still wait for a server. So each command gets a sequence number.
 
-use crate::listener::ClientWriter;
+use crate::listener::ClientWriteHalf;
 use bytes::{Buf, BytesMut};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ struct Inner {
     early: BTreeMap<u64, (Box<[u8]>, usize)>,
     early_bytes: usize,
     /// Write half of the connection, until the client disconnects.
-    to: Option<ClientWriter>,
+    to: Option<ClientWriteHalf>,
     /// Bytes that the client has not accepted yet.
     out: BytesMut,
     /// The client's task, which writes the bytes that could not be written immediately.
@@ -66,7 +66,7 @@ impl Inner {
         self.wake();
     }
 
-    /// Drops the writer and all replies. The woken task finds the writer gone, and closes the
+    /// Drops the write half and all replies. The woken task finds that half gone, and closes the
     /// connection.
     fn disconnect(&mut self) {
         let task = self.task.take();
@@ -100,7 +100,7 @@ impl Inner {
 }
 
 impl Outbox {
-    pub(crate) fn new(to: ClientWriter) -> Self {
+    pub(crate) fn new(to: ClientWriteHalf) -> Self {
         Self(RefCell::new(Inner {
             to: Some(to),
             ..Inner::default()

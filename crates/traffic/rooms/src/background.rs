@@ -129,7 +129,7 @@ async fn refresh_store(inner: Arc<Inner>, mut incarnations: Option<watch::Receiv
                 if !due {
                     inner.runtime.sleep(RETRY).await;
                 }
-                // A stale writer must first learn the newer token. Other errors are retried soon.
+                // A stale node must first learn the newer token. Other errors are retried soon.
                 if error.retryable() && status.borrow().is_up() {
                     inner.keep_soon.notify_one();
                 }

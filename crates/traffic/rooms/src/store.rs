@@ -15,7 +15,7 @@ pub struct PlaceRequest {
     pub proposal: UpstreamName,
     /// The failed upstream that may be overwritten. Any other placement is kept.
     pub replace: Option<UpstreamName>,
-    /// The writer's session token.
+    /// The node's session token.
     pub token: Token,
     /// Minimum TTL of the pin from now. An existing longer TTL is never shortened.
     pub ttl: Duration,
@@ -35,7 +35,7 @@ pub enum Placement {
     },
     /// The store is young and does not know the room: ask the peers, then retry.
     AskPeersFirst,
-    /// The writer missed a change of owner. The write was rejected.
+    /// The node missed a change of owner. The write was rejected.
     Stale {
         /// The newest token that the store has seen.
         seen: Token,
@@ -63,7 +63,7 @@ pub enum StoreError {
     /// The store is unavailable.
     #[error("the session store is unavailable: {0}")]
     Away(StoreDownReason),
-    /// The writer missed a change of owner. The write was rejected.
+    /// The node missed a change of owner. The write was rejected.
     #[error("the writer's token is older than {seen}, which the session store has seen")]
     Stale {
         /// The newest token that the store has seen.
@@ -76,7 +76,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Whether the same call can succeed later. A stale writer must learn the newer token first.
+    /// Whether the same call can succeed later. A stale node must learn the newer token first.
     pub fn retryable(&self) -> bool {
         !matches!(self, Self::Stale { .. })
     }

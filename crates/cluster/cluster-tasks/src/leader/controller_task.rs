@@ -114,12 +114,12 @@ impl ControllerHandle {
         }
     }
 
-    /// Returns the leader's findings, as this node last learnt them.
+    /// Returns the leader's digest, as this node last learnt it.
     pub fn health_digest(&self) -> HealthDigest {
         self.health.borrow().clone()
     }
 
-    /// Stores the findings of another node that leads.
+    /// Stores the digest of another node that leads.
     pub(crate) fn store_health_digest(&self, digest: HealthDigest) {
         self.health.send_replace(digest);
     }
@@ -451,7 +451,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         self.publish_health();
     }
 
-    /// Publishes the controller's findings to the alarm gauges and to the readers of the handle.
+    /// Publishes the controller's digest to the alarm gauges and to the readers of the handle.
     fn publish_health(&mut self) {
         let digest = self.controller.health_digest();
         if digest.alarms != self.alarm_counts {

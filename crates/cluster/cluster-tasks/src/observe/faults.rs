@@ -9,10 +9,10 @@ use twinsite_model::RouteId;
 
 /// This node's current faults. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Faults(Arc<Mutex<Findings>>);
+pub struct Faults(Arc<Mutex<CurrentFaults>>);
 
 #[derive(Debug, Default)]
-struct Findings {
+struct CurrentFaults {
     faults: NodeFaults,
     route_traffic: RouteViews,
     routes_without_files: Vec<RouteId>,
@@ -40,7 +40,7 @@ impl Faults {
         self.lock().faults.clone()
     }
 
-    /// Replaces the findings from the clients' requests.
+    /// Replaces the views of routes that follow from the clients' requests.
     pub fn set_route_traffic(&self, routes: RouteViews) {
         self.lock().route_traffic = routes;
     }
@@ -50,17 +50,17 @@ impl Faults {
         self.lock().routes_without_files = routes;
     }
 
-    /// Returns the findings about routes, as far as they fit into a report.
+    /// Returns the views of routes, as far as they fit into a report.
     pub(crate) fn routes(&self) -> RouteViews {
-        let findings = self.lock();
-        let mut routes = findings.route_traffic.clone();
-        for route in &findings.routes_without_files {
+        let current = self.lock();
+        let mut routes = current.route_traffic.clone();
+        for route in &current.routes_without_files {
             routes.insert(route.clone(), RouteView::LacksFiles);
         }
         routes.into_iter().take(REPORT_ROUTES_MAX).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Findings> {
+    fn lock(&self) -> MutexGuard<'_, CurrentFaults> {
         self.0.lock()
     }
 }

@@ -60,9 +60,9 @@ pub struct HostSurvey {
     pub is_busy: bool,
 }
 
-/// This node's findings about the paths.
+/// This node's observations of the paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PathFindings {
+pub struct PathObservations {
     /// For each address that this node may own, its own path to clients.
     pub own: BTreeMap<FloatingIpName, PathView>,
     /// For each address, this node's view from outside.
@@ -71,7 +71,7 @@ pub struct PathFindings {
     pub is_busy: bool,
 }
 
-impl PathFindings {
+impl PathObservations {
     /// Returns the faults that need no comparison with another candidate.
     pub fn certain_faults(&self) -> impl Iterator<Item = (FloatingIpName, String)> {
         self.own.iter().filter_map(|(ip, path)| match path {
@@ -83,11 +83,11 @@ impl PathFindings {
     }
 }
 
-/// Keeps the findings up to date.
+/// Keeps the observations up to date.
 pub struct PathMonitor<M: NodeRuntime, P: PeerRpc, N> {
     context: Arc<NodeContext<M, P>>,
     network: N,
-    found: watch::Sender<Arc<PathFindings>>,
+    found: watch::Sender<Arc<PathObservations>>,
     sender: Arc<dyn ProbeSender>,
     probes: PathProbes,
     is_busy: bool,
@@ -122,8 +122,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         }
     }
 
-    /// Subscribes to the findings.
-    pub fn findings(&self) -> watch::Receiver<Arc<PathFindings>> {
+    /// Subscribes to the observations.
+    pub fn observations(&self) -> watch::Receiver<Arc<PathObservations>> {
         self.found.subscribe()
     }
 
@@ -148,8 +148,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         }
     }
 
-    /// Runs one round: judges all paths, and publishes the findings if they have changed. It also
-    /// samples the client traffic at the addresses that this node owns.
+    /// Runs one round: judges all paths, and publishes the observations if they have changed. It
+    /// also samples the client traffic at the addresses that this node owns.
     fn measure(&mut self) {
         let state = self.context.raft.state();
         let now = M::boot_now();
@@ -163,16 +163,16 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             self.survey(&state, spec);
         }
 
-        let findings = PathFindings {
+        let observations = PathObservations {
             own: self.own_paths(spec, now),
             observed: self.observed(),
             is_busy: self.is_busy,
         };
-        self.announce_again(&findings);
+        self.announce_again(&observations);
         self.found.send_if_modified(|published| {
-            let changed = **published != findings;
+            let changed = **published != observations;
             if changed {
-                *published = Arc::new(findings);
+                *published = Arc::new(observations);
             }
             changed
         });
@@ -214,7 +214,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
 
     /// Tells the local network again that this host has an address, if its path has just returned
     /// or its observers fail.
-    fn announce_again(&self, found: &PathFindings) {
+    fn announce_again(&self, found: &PathObservations) {
         let before = Arc::clone(&self.found.borrow());
         let unreached = self.context.controller_task.health_digest().unreached;
         let returned = found

@@ -1,7 +1,7 @@
 //! Builds a node's report from its probes, its drivers, and the facts about its host.
 
 use super::outside::{ExternalProbeResults, ExternalProber};
-use super::paths::PathFindings;
+use super::paths::PathObservations;
 use crate::context::NodeContext;
 use crate::peer::peers::PeerRpc;
 use crate::peer::report::{ObservationChange, ProbeSource};
@@ -110,7 +110,7 @@ pub struct ReportBuilder<M: NodeRuntime, P: PeerRpc, H> {
     sessions: Sessions,
     prober: Arc<ExternalProber>,
     outside: watch::Receiver<ExternalProbeResults>,
-    paths: watch::Receiver<Arc<PathFindings>>,
+    paths: watch::Receiver<Arc<PathObservations>>,
 }
 
 impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuilder<M, P, H> {
@@ -224,7 +224,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         host: H,
         sessions: Sessions,
         prober: Arc<ExternalProber>,
-        paths: watch::Receiver<Arc<PathFindings>>,
+        paths: watch::Receiver<Arc<PathObservations>>,
     ) -> Self {
         Self {
             context,

@@ -4,7 +4,7 @@
 //! clients, whose kernels answer even if their programs read nothing. It gives connections up only
 //! for one of these verdicts:
 //!
-//! | finding | given up |
+//! | observation | given up |
 //! |---|---|
 //! | one end repeats a segment, while the client is heard and the receiver has room | that connection |
 //! | the same, and no other client answers meanwhile | all |

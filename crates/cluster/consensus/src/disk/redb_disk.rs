@@ -57,10 +57,10 @@ const CACHE_BYTES: usize = 16 << 20;
 /// A data directory.
 pub struct RedbDisk {
     contents: Mutex<Option<DiskContents>>,
-    writer: Mutex<Option<Writer>>,
+    disk_thread: Mutex<Option<DiskThread>>,
 }
 
-struct Writer {
+struct DiskThread {
     jobs: Sender<Job>,
     thread: JoinHandle<()>,
 }
@@ -161,7 +161,7 @@ impl RedbDisk {
             })?;
         Ok(Self {
             contents: Mutex::new(Some(contents)),
-            writer: Mutex::new(Some(Writer { jobs, thread })),
+            disk_thread: Mutex::new(Some(DiskThread { jobs, thread })),
         })
     }
 }
@@ -177,8 +177,8 @@ impl Disk for RedbDisk {
             urgency,
             done,
         };
-        let refused = match self.writer.lock().as_ref() {
-            Some(writer) => writer.jobs.send(job).err().map(|refused| refused.0),
+        let refused = match self.disk_thread.lock().as_ref() {
+            Some(disk_thread) => disk_thread.jobs.send(job).err().map(|refused| refused.0),
             None => Some(job),
         };
         if let Some(job) = refused {
@@ -187,8 +187,8 @@ impl Disk for RedbDisk {
     }
 
     fn close(&self) {
-        let writer = self.writer.lock().take();
-        if let Some(Writer { jobs, thread }) = writer {
+        let disk_thread = self.disk_thread.lock().take();
+        if let Some(DiskThread { jobs, thread }) = disk_thread {
             drop(jobs); // The thread exits after writing all pending batches.
             if thread.join().is_err() {
                 tracing::error!("the disk's thread panicked");
@@ -509,7 +509,7 @@ fn as_redb<E: Into<redb::Error>>(error: E) -> redb::Error {
     error.into()
 }
 
-/// State of the writer thread.
+/// State of the disk thread.
 struct Committer {
     place: DirectoryPath,
     database: Database,

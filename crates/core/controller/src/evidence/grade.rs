@@ -4,12 +4,12 @@
 //! A dead or impaired owner yields to a better candidate.
 
 pub(crate) mod entrance;
-pub(crate) mod finding;
+pub(crate) mod flaw;
 mod observer;
 mod outside;
 
-pub use finding::Grade;
-pub(crate) use finding::{Evidence, Finding, Impact};
+pub use flaw::Grade;
+pub(crate) use flaw::{Evidence, Flaw, Impact};
 pub(crate) use observer::can_probe;
 pub(crate) use outside::Outside;
 
@@ -24,9 +24,9 @@ use twinsite_model::{BootTime, NodeId};
 
 /// Returns the grade of a candidate, and its start.
 pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> (Grade, BootTime) {
-    let grade = findings(view, ip, node)
+    let grade = flaws(view, ip, node)
         .first()
-        .map_or(Grade::Good, |finding| finding.grade);
+        .map_or(Grade::Good, |flaw| flaw.grade);
     let known = view
         .leader_term
         .placement
@@ -39,24 +39,21 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> (Grade, 
 }
 
 /// Returns the worst fault of a node itself.
-pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
-    findings(view, ip, node)
-        .into_iter()
-        .find(Finding::is_node_fault)
+pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Flaw> {
+    flaws(view, ip, node).into_iter().find(Flaw::is_node_fault)
 }
 
 /// Returns the worst fault that another candidate does not share. Only that is a reason to avoid a
 /// node.
-pub(crate) fn drawback(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
-    findings(view, ip, node)
+pub(crate) fn drawback(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Flaw> {
+    flaws(view, ip, node)
         .into_iter()
-        .filter(Finding::is_node_fault)
+        .filter(Flaw::is_node_fault)
         .find(|own| {
             let is_as_bad =
-                |other: &Finding| other.evidence.is_like(own.evidence) && other.grade <= own.grade;
+                |other: &Flaw| other.evidence.is_like(own.evidence) && other.grade <= own.grade;
             own.evidence == Evidence::Unable
-                || others(view, ip, node)
-                    .any(|other| !findings(view, ip, other).iter().any(is_as_bad))
+                || others(view, ip, node).any(|other| !flaws(view, ip, other).iter().any(is_as_bad))
         })
 }
 
@@ -68,9 +65,9 @@ pub(crate) fn impact(view: &View<'_>, ip: &FloatingIpSpec) -> Impact {
     let Some(owner) = view.owner(&ip.name) else {
         return Impact::NotServed;
     };
-    findings(view, ip, owner.node)
+    flaws(view, ip, owner.node)
         .iter()
-        .map(|finding| finding.impact)
+        .map(|flaw| flaw.impact)
         .min()
         .unwrap_or(Impact::Served)
 }
@@ -85,40 +82,38 @@ pub(crate) fn others<'v>(
     all.filter(move |other| *other != node && view.contact(*other).is_heard())
 }
 
-/// Returns all findings about a candidate, the worst first.
-pub(crate) fn findings(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Finding> {
+/// Returns all flaws of a candidate, the worst first.
+pub(crate) fn flaws(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Flaw> {
     let mut found = match view.contact(node) {
-        Contact::Heard(report) => own_findings(view, ip, report),
-        Contact::Awaited { .. } => vec![Finding::unknown(
-            "it has not reported to the new leader yet",
-        )],
-        Contact::Silent => vec![Finding::unknown("it does not report")],
+        Contact::Heard(report) => own_flaws(view, ip, report),
+        Contact::Awaited { .. } => vec![Flaw::unknown("it has not reported to the new leader yet")],
+        Contact::Silent => vec![Flaw::unknown("it does not report")],
     };
-    found.retain(|finding| !finding.evidence.is_disabled());
+    found.retain(|flaw| !flaw.evidence.is_disabled());
 
     // The delay for failing probes begins when the carrier is back. A closed entrance refuses them
     // on purpose.
     let has_carrier = found
         .iter()
-        .all(|finding| finding.evidence != Evidence::Path(PathFault::NoCarrier));
+        .all(|flaw| flaw.evidence != Evidence::Path(PathFault::NoCarrier));
     if has_carrier && !view.refuses_probes(&ip.name) {
-        let from_outside = Outside::of(view, ip).findings(node);
+        let from_outside = Outside::of(view, ip).flaws(node);
         found.extend(
             from_outside
                 .into_iter()
-                .filter(|finding| !finding.evidence.is_disabled()),
+                .filter(|flaw| !flaw.evidence.is_disabled()),
         );
     }
-    found.sort_by_key(|finding| finding.grade);
+    found.sort_by_key(|flaw| flaw.grade);
     found
 }
 
-fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Vec<Finding> {
+fn own_flaws(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Vec<Flaw> {
     let mut found = Vec::new();
 
     let seen = report.floating_ips.get(&ip.name);
     if let Some(why) = seen.and_then(|seen| seen.unable.as_ref()) {
-        found.push(Finding::new(
+        found.push(Flaw::new(
             Grade::Dead,
             Evidence::Unable,
             Impact::NotServed,
@@ -134,17 +129,12 @@ fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Ve
         (FaultKind::Program, Evidence::Program),
     ] {
         if let Some(why) = report.faults.get(&kind) {
-            found.push(Finding::new(
-                Grade::Impaired,
-                evidence,
-                Impact::RouteDown,
-                why,
-            ));
+            found.push(Flaw::new(Grade::Impaired, evidence, Impact::RouteDown, why));
         }
     }
 
     if let Some(why) = site_health::fault(view, ip, report.node) {
-        found.push(Finding::new(
+        found.push(Flaw::new(
             Grade::Impaired,
             Evidence::Site,
             Impact::Served,
@@ -157,12 +147,12 @@ fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Ve
 /// Grades a node by the routes whose upstreams fail its probes. A single route that fails at every
 /// candidate lowers no grade: no move repairs that route, and a lower grade would hide the
 /// differences that a move does repair.
-fn failing_probes(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
+fn failing_probes(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Flaw> {
     let routes = routes::at(view, &ip.name, node)?;
     let command = NodeFaultSubject::UPSTREAM_COMMAND;
     if routes.are_all_down {
         let why = format!("its own probes find no working upstream; {command} has their errors");
-        return Some(Finding::new(
+        return Some(Flaw::new(
             Grade::Dead,
             Evidence::Upstreams,
             Impact::NotServed,
@@ -178,12 +168,12 @@ fn failing_probes(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<
     };
     let why =
         format!("its own probes find no working upstream of {route}; {command} has their errors");
-    Some(Finding::new(Grade::Impaired, Evidence::Route, impact, why))
+    Some(Flaw::new(Grade::Impaired, Evidence::Route, impact, why))
 }
 
 /// Judges a host's own facts about carrier, route, gateway and probe target. Returns `None` if
 /// nothing counts against the node.
-fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Finding> {
+fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Flaw> {
     use PathFault::{GatewaySilent, LostRoute, NoCarrier, NoRoute, TargetSilent};
 
     let path = |node| view.observed(node, &ip.name).map(|seen| &seen.path);
@@ -194,7 +184,7 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         Some(PathView::Good) => return None,
         // Without a measurement a standby is unproven. The owner is still judged by its clients and
         // by the probes of the floating IP.
-        _ => return (!is_owner).then(|| Finding::unknown("its path to clients is not measured")),
+        _ => return (!is_owner).then(|| Flaw::unknown("its path to clients is not measured")),
     };
 
     let lacks_router = |node| {
@@ -213,10 +203,10 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         // Only a lost carrier at the address's own interface is certain. For a routed address, the
         // host checks the interface of its route instead.
         NoCarrier if !ip.provider.is_routed() => Grade::Dead,
-        // A probe or a client that arrives through the router refutes the host's own finding.
+        // A probe or a client that arrives through the router refutes the host's own check.
         _ if is_owner && Outside::of(view, ip).passes_router() => return None,
         // A standby that lacks the router like the owner shares the owner's grade, or has no
-        // finding if the owner has none. Only the owner has traffic that shows whether the fault
+        // flaw if the owner has none. Only the owner has traffic that shows whether the fault
         // matters.
         _ if !is_owner && lacks_router(node) && owner.is_some_and(lacks_router) => {
             own_path(view, ip, owner?)?.grade
@@ -235,7 +225,7 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         NoRoute | GatewaySilent | TargetSilent => Grade::Impaired,
     };
 
-    Some(Finding::new(
+    Some(Flaw::new(
         grade,
         Evidence::Path(fault),
         Impact::NotServed,

@@ -113,12 +113,12 @@ impl LeaderTerm {
             return ReportChange::None;
         }
 
-        let has_same_findings = known.is_some_and(|known| {
+        let has_same_observations = known.is_some_and(|known| {
             known.incarnation == report.incarnation
                 && known.routes == report.routes
                 && known.faults == report.faults
         });
-        if !has_same_findings {
+        if !has_same_observations {
             self.routes.invalidate(report.node);
         }
 

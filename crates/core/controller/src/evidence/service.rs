@@ -67,10 +67,10 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
         return Service::Down(Failure::NoCertificate);
     }
 
-    // The worst impact sorts first. Among equals the node's own findings win, because they name the
-    // cause of a silence.
-    let findings = grade::findings(view, ip, owner.node).into_iter();
-    let worst = findings.min_by_key(|it| (it.impact, it.evidence.is_from_observers()));
+    // The worst impact sorts first. Among equals the flaws that the node itself has found win,
+    // because they name the cause of a silence.
+    let flaws = grade::flaws(view, ip, owner.node).into_iter();
+    let worst = flaws.min_by_key(|it| (it.impact, it.evidence.is_from_observers()));
 
     if let Some(worst) = worst
         && worst.impact.is_outage()
@@ -111,7 +111,7 @@ pub(crate) fn holds(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> bool
 /// Judges a routed address by the node that gets its packets. That node serves whether it owns the
 /// address or not.
 fn through_provider(view: &View<'_>, ip: &FloatingIpSpec, receiver: NodeId) -> Service {
-    let own = grade::findings(view, ip, receiver).into_iter();
+    let own = grade::flaws(view, ip, receiver).into_iter();
     let mut own =
         own.filter(|it| it.impact == Impact::NotServed && !it.evidence.is_from_observers());
     match (own.next(), responds(view, ip)) {

@@ -229,7 +229,7 @@ pub(crate) fn kept_during_moves<'v>(view: &'v View<'_>) -> impl Iterator<Item = 
 /// other nodes, and `NotServed` for an outage that the owner finds itself or that a back-off
 /// prolongs.
 fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm> {
-    let found = grade::findings(view, ip, node);
+    let found = grade::flaws(view, ip, node);
     let drift = found
         .iter()
         .filter(|it| it.evidence.is_from_observers())
@@ -264,12 +264,12 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
 /// back-off after a recent move. The text gives the end of that wait.
 fn outage_in_back_off(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     let owner_faults = difference::current(view, ip).into_iter();
-    let mut outages = owner_faults.filter(|it| it.finding.impact.is_outage());
+    let mut outages = owner_faults.filter(|it| it.flaw.impact.is_outage());
     outages.find_map(|it| {
         let until = it.waits_until(view, ip)?;
         Some(format!(
             "the address stays until {until}, because it has just moved for a fault; {}",
-            it.finding.why
+            it.flaw.why
         ))
     })
 }

@@ -160,7 +160,7 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     let fault_with_better_candidate = owner_faults
         .into_iter()
         .find(|found| !found.better.is_empty())
-        .map(|found| found.finding);
+        .map(|found| found.flaw);
 
     // An operator expects a move from a site without a healthy upstream, so say why none is coming.
     if fault_with_better_candidate.is_none()
@@ -385,11 +385,11 @@ fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation>
         let own_rank = unfit.is_none().then_some(rank);
         rank += u32::from(unfit.is_none());
         let (grade, since) = grade::of(view, ip, node.id);
-        // The worst finding comes first.
-        let grade_cause = grade::findings(view, ip, node.id)
+        // The worst flaw comes first.
+        let grade_cause = grade::flaws(view, ip, node.id)
             .into_iter()
             .next()
-            .map(|finding| finding.why);
+            .map(|flaw| flaw.why);
 
         CandidateExplanation {
             node: node.id,

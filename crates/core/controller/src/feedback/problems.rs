@@ -308,12 +308,13 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
             // A critical alarm about an address explains why that address is unreached. Lost audio
             // or video is critical too, but keeps no client from reaching the address.
             let blocks_clients = alarm.is_critical() && !matches!(alarm, Alarm::MediaLost { .. });
-            // The owner's own finding is newer and more direct than such an inference.
-            let is_own_finding = symptom
+            // A flaw that the owner itself has found is newer and more direct than such an
+            // inference.
+            let is_own_flaw = symptom
                 .evidence(view)
                 .is_some_and(|it| !it.is_from_observers());
             blocks_clients
-                && !is_own_finding
+                && !is_own_flaw
                 && alarm.ip().is_some()
                 && symptom.unreached() == alarm.ip()
         }

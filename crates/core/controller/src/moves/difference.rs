@@ -3,7 +3,7 @@
 //!
 //! The *back-off* keeps an address from returning soon to a node that has lost it for a fault.
 
-use crate::evidence::grade::{self, Evidence, Finding, Outside};
+use crate::evidence::grade::{self, Evidence, Flaw, Outside};
 use crate::evidence::leader_term::DifferenceTimers;
 use crate::evidence::routes;
 use crate::evidence::view::View;
@@ -34,7 +34,7 @@ const BACK_OFF_RESET_TIME: Duration = Duration::from_hours(1);
 /// A fault of the owner, with the candidates that are better.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Difference {
-    pub(crate) finding: Finding,
+    pub(crate) flaw: Flaw,
     pub(crate) better: Vec<NodeId>,
 }
 
@@ -51,37 +51,37 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
     let is_held = view
         .observed(owner.node, &ip.name)
         .is_some_and(|seen| seen.held == Some(owner.token));
-    let may_move = |finding: &Finding| {
-        finding.grade.is_impaired_or_dead()
-            && (finding.evidence == Evidence::Site
+    let may_move = |flaw: &Flaw| {
+        flaw.grade.is_impaired_or_dead()
+            && (flaw.evidence == Evidence::Site
                 || (is_held && view.state.format >= Format::AVAILABILITY))
     };
 
     let routes_down = |node| routes::at(view, &ip.name, node).map_or(0, |it| it.down_count);
-    let differences = grade::findings(view, ip, owner.node)
+    let differences = grade::flaws(view, ip, owner.node)
         .into_iter()
         .filter(may_move)
-        .map(|finding| {
+        .map(|flaw| {
             let is_better = |node: &NodeId| {
-                let found = grade::findings(view, ip, *node);
+                let found = grade::flaws(view, ip, *node);
                 let serves_more_routes = routes_down(*node) < routes_down(owner.node);
                 let mut found = found
                     .iter()
-                    .filter(|it| weighs_against(it.evidence, finding.evidence, serves_more_routes));
-                let is_better = found.all(|it| it.grade > finding.grade);
+                    .filter(|it| weighs_against(it.evidence, flaw.evidence, serves_more_routes));
+                let is_better = found.all(|it| it.grade > flaw.grade);
                 DisabledRule::MovesWithoutDifference.hook(is_better, true)
             };
             Difference {
                 better: grade::others(view, ip, owner.node)
                     .filter(is_better)
                     .collect(),
-                finding,
+                flaw,
             }
         });
     differences.collect()
 }
 
-/// Whether a candidate's finding counts in the comparison with a fault of the owner.
+/// Whether a candidate's flaw counts in the comparison with a fault of the owner.
 fn weighs_against(candidate: Evidence, owner: Evidence, serves_more_routes: bool) -> bool {
     match candidate {
         // A candidate at an unhealthy site still serves all clients, through the other site.
@@ -98,7 +98,7 @@ pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceT
     let owner = view.owner(&ip.name)?;
     let mut due = BTreeMap::new();
     for Difference {
-        finding: Finding { evidence, .. },
+        flaw: Flaw { evidence, .. },
         better,
     } in current(view, ip)
     {
@@ -174,7 +174,7 @@ pub(crate) fn due(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Difference> {
         found.better.retain(|node| {
             let due = timers
                 .due
-                .get(&(found.finding.evidence, *node))
+                .get(&(found.flaw.evidence, *node))
                 .copied()
                 .flatten();
             due.is_some() && reported_at(*node).min(reported_at(owner.node)) >= due
@@ -203,8 +203,8 @@ impl Difference {
         ip: &FloatingIpSpec,
         node: NodeId,
     ) -> Option<Duration> {
-        let due = (*running(view, ip)?.due.get(&(self.finding.evidence, node))?)?;
-        Some(delay(view, ip, self.finding.evidence) + view.now.since(due))
+        let due = (*running(view, ip)?.due.get(&(self.flaw.evidence, node))?)?;
+        Some(delay(view, ip, self.flaw.evidence) + view.now.since(due))
     }
 
     /// Returns the time until which the back-off excludes every better candidate.
@@ -228,7 +228,7 @@ impl Difference {
         }
 
         // An owner without a carrier certainly serves no client, so a move can only help.
-        let evidence = self.finding.evidence;
+        let evidence = self.flaw.evidence;
         if evidence == Evidence::Path(PathFault::NoCarrier) {
             return None;
         }
@@ -245,8 +245,7 @@ impl Difference {
         // once in `BACK_OFF_RESET_TIME` if it costs calls to a provider, or breaks connections that
         // work.
         let is_costly = evidence.is_from_observers()
-            && (ip.provider.is_routed()
-                || Outside::of(view, ip).has_traffic_despite(&self.finding));
+            && (ip.provider.is_routed() || Outside::of(view, ip).has_traffic_despite(&self.flaw));
         // A fixed line in a move's recorded evidence marks the move as an attempt.
         let last_attempt = recent
             .iter()

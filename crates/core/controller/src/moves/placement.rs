@@ -65,7 +65,7 @@ impl Cause {
 
     /// Whether the address, or one of its ports or routes, serves no client.
     fn is_outage(&self) -> bool {
-        let impact = self.difference.as_ref().map(|found| found.finding.impact);
+        let impact = self.difference.as_ref().map(|found| found.flaw.impact);
         self.unserved
             || impact.is_some_and(|impact| impact.is_outage() || impact == Impact::RouteDown)
     }
@@ -388,15 +388,15 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
 fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let difference = difference::due(view, ip)?;
     let name = view.name(owner.node);
-    let why = &difference.finding.why;
-    let mut cause = match difference.finding.evidence {
+    let why = &difference.flaw.why;
+    let mut cause = match difference.flaw.evidence {
         Evidence::Site => Cause::served(Reason::SiteUnhealthy, why.clone()),
         _ => Cause::served(
             Reason::Unreachable,
             format!("{name} holds the address and cannot serve it: {why}"),
         ),
     };
-    if difference.finding.evidence.is_from_observers() {
+    if difference.flaw.evidence.is_from_observers() {
         cause.evidence.push(released_text::ATTEMPT.to_owned());
     }
 
@@ -828,7 +828,7 @@ impl ProposedMove {
         }
 
         if let Some(found) = &self.cause.difference {
-            if !found.finding.impact.is_outage() {
+            if !found.flaw.impact.is_outage() {
                 return None;
             }
             return found.lasted(view, ip, self.target.node);

@@ -9,7 +9,7 @@ pub struct RuleResult {
     pub satisfied: bool,
     /// Whether the operator overrode the rule by name.
     pub overridden: bool,
-    /// The finding, in one line.
+    /// What the rule has found, in one line.
     pub detail: String,
 }
 

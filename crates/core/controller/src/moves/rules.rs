@@ -61,7 +61,7 @@ pub(crate) fn evaluate(
 
 const NO_LOGINS: &str = "the Redis of the logins does not respond, so every participant who \
      reconnects would be thrown out; repair Redis first";
-/// Suffix for a finding that does not block the move, because the address is unserved.
+/// Suffix for a result that does not block the move, because the address is unserved.
 const UNSERVED_SUFFIX: &str = "; allowed because the address is currently unserved";
 
 fn target_healthy(

@@ -38,7 +38,7 @@ pub(crate) struct Network {
     pub(crate) unreached_upstreams: BTreeSet<(NodeId, &'static str)>,
     /// How the probes of all unhealthy upstreams fail.
     pub(crate) failed_probes: FailedProbes,
-    /// Each node's findings about routes.
+    /// Each node's views of routes.
     pub(crate) routes: BTreeMap<NodeId, RouteViews>,
     /// Time until which open connections carry data.
     pub(crate) traffic_until: Option<Duration>,

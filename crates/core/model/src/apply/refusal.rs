@@ -107,10 +107,10 @@ pub enum Refusal {
     /// The provider call was not recalled, so it may start at any time.
     #[error("provider call {0} may still start: it was not recalled")]
     ProviderCallNotRecalled(ProviderCallId),
-    /// The writer missed a change of owner.
+    /// The placing node missed a change of owner.
     #[error("token {given} is older than {seen}")]
     StaleToken {
-        /// The writer's token.
+        /// That node's session token.
         given: Token,
         /// The newest token seen.
         seen: Token,

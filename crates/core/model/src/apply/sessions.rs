@@ -28,7 +28,7 @@ impl State {
     }
 
     /// Records the session token after an accepted write. It uses the state's own token, because a
-    /// wrong, higher token from a writer would lock out all other writers.
+    /// wrong, higher token from one node would lock out all others.
     fn keep_session_token(&mut self) {
         self.sessions.token = self.session_token();
     }

@@ -25,7 +25,7 @@ pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> R
         mut receiver,
     } = far_end;
 
-    let (mut reader, mut writer) = tokio::io::split(stream);
+    let (mut reader, mut sink) = tokio::io::split(stream);
     tokio::spawn(async move {
         let read = async {
             while sender.send(read_frame(&mut reader).await?).await.is_ok() {}
@@ -34,8 +34,8 @@ pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> R
 
         let write = async {
             while let Some(message) = receiver.recv().await {
-                writer.write_all(&encode(message)).await?;
-                writer.flush().await?;
+                sink.write_all(&encode(message)).await?;
+                sink.flush().await?;
             }
             Ok(())
         };

@@ -82,7 +82,7 @@ pub(super) fn routes_to_pb(routes: RouteViews) -> Vec<pb::ReportedRoute> {
     routes.into_iter().filter_map(convert).collect()
 }
 
-/// Skips the findings that this version does not know.
+/// Skips the views that this version does not know.
 pub(super) fn routes(messages: &[pb::ReportedRoute]) -> Result<RouteViews, MalformedMessage> {
     let mut routes = RouteViews::new();
     for message in messages.iter().take(REPORT_ROUTES_MAX) {

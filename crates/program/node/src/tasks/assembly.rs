@@ -251,7 +251,7 @@ impl Assembly {
 
         let sender = Arc::new(KernelProbeSender::new(loaded.node.dial.clone()));
         let paths = PathMonitor::new(Arc::clone(&shared.node), network, sender);
-        let findings = paths.findings();
+        let path_observations = paths.observations();
         let files = loaded
             .node
             .instances
@@ -276,7 +276,7 @@ impl Assembly {
                 sources,
                 sessions,
                 Arc::clone(outside),
-                findings.clone(),
+                path_observations.clone(),
             ),
         };
 
@@ -289,7 +289,7 @@ impl Assembly {
             shared: Arc::clone(shared),
             loaded: loaded.clone(),
             obstacles,
-            paths: findings,
+            paths: path_observations,
             about,
         }
     }

@@ -79,7 +79,7 @@ pub(super) async fn find_guardian(
     Ok(Some(found.await.map_err(|error| startup_error(&error))??))
 }
 
-/// Opens the data directory. The disk writer thread inherits the priority of the thread that opens
+/// Opens the data directory. The disk thread inherits the priority of the thread that opens
 /// it.
 pub(super) async fn open_disk(loaded: &HostConfig) -> Result<Arc<RedbDisk>, NodeError> {
     let new_disk = getrandom::u64().map_err(|error| NodeError::System {

@@ -111,7 +111,7 @@ fn stored_reports_are_found_and_leftovers_removed() {
         .keep(&report("owner-killed", BEGAN), Some("version = 1\n"))
         .unwrap();
 
-    // An entry whose writer was killed.
+    // An entry whose process was killed.
     let unfinished = archive.root().join(".new-1-2");
     fs::create_dir(&unfinished).unwrap();
     let second = archive

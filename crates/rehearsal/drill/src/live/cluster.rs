@@ -43,7 +43,7 @@ pub struct RuleEvaluation {
     pub name: String,
     /// Whether the rule is satisfied.
     pub holds: bool,
-    /// The finding, in one line.
+    /// What the check has found, in one line.
     pub detail: String,
 }
 

@@ -81,7 +81,7 @@ pub struct Guard {
     pub name: String,
     /// Whether this guard allows the drill.
     pub holds: bool,
-    /// The finding, in one line.
+    /// What the check has found, in one line.
     pub detail: String,
 }
 

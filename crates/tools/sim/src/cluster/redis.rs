@@ -32,7 +32,7 @@ const SENT_AGAIN_MAX: u32 = 5;
 pub(super) enum StoreEvent {
     /// A new data set begins, which has seen this token.
     Began { newest: Option<Token> },
-    /// A stale writer was rejected.
+    /// A stale node was rejected.
     Stale,
     /// A command arrived after its deadline.
     Late,
@@ -53,7 +53,7 @@ pub(super) struct RoomCreation {
     pub(super) upstream: UpstreamName,
     /// Age of the data set in milliseconds; `None` if it was empty.
     pub(super) age: Option<u64>,
-    /// Whether the writer had asked all other nodes.
+    /// Whether the node had asked all other nodes.
     pub(super) peers_asked: bool,
     /// Whether the request named an upstream to replace.
     pub(super) replaces: bool,

@@ -27,7 +27,7 @@ pub enum SeededBug {
     DamageIsGuessedAt,
     /// A watcher silently misses a change.
     WatchMisses,
-    /// The script of a session store does not compare the writer's token with the newest.
+    /// The script of a session store does not compare the node's session token with the newest.
     ScriptForgetsTokenCheck,
     /// The script of a session store keeps the first token that it has seen.
     ScriptForgetsMaximum,

@@ -30,7 +30,7 @@ use bytes::Bytes;
 use framing::{BodyItem, Framing};
 use http::Response;
 use http_body::Frame;
-use sending::RequestWriter;
+use sending::RequestSender;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
@@ -52,7 +52,7 @@ pub(crate) struct Http1Connection {
     stream: Stream,
     /// Received bytes that have not been parsed yet.
     read: Bytes,
-    sending: RequestWriter,
+    sending: RequestSender,
     framing: Framing,
     /// Whether another request may follow.
     keeps_alive: bool,
@@ -109,7 +109,7 @@ impl Http1Connection {
         Box::new(Self {
             stream,
             read: Bytes::new(),
-            sending: RequestWriter::default(),
+            sending: RequestSender::default(),
             framing: Framing::Ended,
             keeps_alive: true,
             idle_max: IDLE_MAX,

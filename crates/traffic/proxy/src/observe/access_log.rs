@@ -129,7 +129,8 @@ pub(crate) struct AccessLog {
 }
 
 impl AccessLog {
-    /// Opens the file and starts the writer thread. The thread ends when the last clone is dropped.
+    /// Opens the file and starts the logging thread. The thread ends when the last clone is
+    /// dropped.
     pub(crate) fn start(path: &Path) -> io::Result<Self> {
         let file = LogFile::open(path)?;
         let (lines, inbox) = sync_channel(LINES_MAX);

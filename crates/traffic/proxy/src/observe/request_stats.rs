@@ -34,7 +34,7 @@ struct Slot {
     bytes_out: AtomicU64,
 }
 
-/// Adds to a counter that has only one writer.
+/// Adds to a counter that only one thread changes.
 fn add(number: &AtomicU64, more: u64) {
     number.store(
         number.load(Ordering::Relaxed).wrapping_add(more),

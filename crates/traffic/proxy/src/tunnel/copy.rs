@@ -252,7 +252,7 @@ enum Source {
     Failed,
 }
 
-/// One direction: from a reader to a writer.
+/// One direction: from a reader to a sink.
 struct Direction {
     /// Bytes that were read and not yet written.
     rest: Bytes,
@@ -264,7 +264,7 @@ struct Direction {
     read_limit: Option<usize>,
     read_ended: bool,
     source: Source,
-    /// Whether the writer's side has failed. Reading continues, because a peer that is blocked in a
+    /// Whether the sink's side has failed. Reading continues, because a peer that is blocked in a
     /// write would never take its own last bytes.
     discards: bool,
     /// Whether TLS may still buffer written bytes.
@@ -358,13 +358,13 @@ impl Direction {
     /// Copies bytes as far as both sides allow. `may_continue_after` receives the written bytes and
     /// returns whether to continue.
     ///
-    /// Sets `moved` if any byte passed. Ready once the reader has ended and the writer is shut
+    /// Sets `moved` if any byte passed. Ready once the reader has ended and the sink is shut
     /// down.
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
         reader: &mut (impl AsyncRead + Unpin),
-        writer: &mut (impl AsyncWrite + Unpin),
+        sink: &mut (impl AsyncWrite + Unpin),
         moved: &mut bool,
         mut may_continue_after: impl FnMut(&[u8]) -> bool,
     ) -> Poll<Result<(), Failure>> {
@@ -373,7 +373,7 @@ impl Direction {
                 return Poll::Ready(Ok(()));
             }
             if !self.is_empty() {
-                let count = ready!(write(cx, writer, &self.rest)).map_err(Failure::Write)?;
+                let count = ready!(write(cx, sink, &self.rest)).map_err(Failure::Write)?;
                 *moved = true;
                 self.unflushed = true;
 
@@ -395,7 +395,7 @@ impl Direction {
 
             // The next read may wait indefinitely, so no bytes may stay in the TLS buffer.
             if self.unflushed {
-                ready!(Pin::new(&mut *writer).poll_flush(cx)).map_err(Failure::Write)?;
+                ready!(Pin::new(&mut *sink).poll_flush(cx)).map_err(Failure::Write)?;
                 self.unflushed = false;
             }
 
@@ -403,14 +403,14 @@ impl Direction {
             if self.read_ended {
                 // An orderly close would pass a broken stream off as complete.
                 if self.source == Source::Intact && !self.discards {
-                    ready!(shut_down(cx, writer)).map_err(Failure::Write)?;
+                    ready!(shut_down(cx, sink)).map_err(Failure::Write)?;
                 }
                 self.done = true;
                 continue;
             }
 
             let read = read_and(cx, reader, self.read_limit, |cx, read| {
-                let written = self.pass_on(cx, read, writer, moved, &mut may_continue_after);
+                let written = self.pass_on(cx, read, sink, moved, &mut may_continue_after);
                 Poll::Ready(Ok(written))
             });
 
@@ -443,7 +443,7 @@ impl Direction {
         &mut self,
         cx: &mut Context<'_>,
         mut read: &[u8],
-        writer: &mut (impl AsyncWrite + Unpin),
+        sink: &mut (impl AsyncWrite + Unpin),
         moved: &mut bool,
         may_continue_after: &mut impl FnMut(&[u8]) -> bool,
     ) -> Poll<io::Result<bool>> {
@@ -457,7 +457,7 @@ impl Direction {
         *moved |= !read.is_empty();
         let mut goes_on = true;
         while !read.is_empty() {
-            let Poll::Ready(written) = write(cx, writer, read) else {
+            let Poll::Ready(written) = write(cx, sink, read) else {
                 self.rest = Bytes::copy_from_slice(read);
                 return Poll::Pending;
             };
@@ -471,8 +471,8 @@ impl Direction {
 }
 
 /// Closes the writing half. A peer that has already left does not need the `close_notify` of TLS.
-fn shut_down(cx: &mut Context<'_>, writer: &mut (impl AsyncWrite + Unpin)) -> Poll<io::Result<()>> {
-    match ready!(Pin::new(writer).poll_shutdown(cx)) {
+fn shut_down(cx: &mut Context<'_>, sink: &mut (impl AsyncWrite + Unpin)) -> Poll<io::Result<()>> {
+    match ready!(Pin::new(sink).poll_shutdown(cx)) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Poll::Ready(Ok(())),
         result => Poll::Ready(result),
     }
@@ -481,10 +481,10 @@ fn shut_down(cx: &mut Context<'_>, writer: &mut (impl AsyncWrite + Unpin)) -> Po
 /// Writes at least one byte.
 fn write(
     cx: &mut Context<'_>,
-    writer: &mut (impl AsyncWrite + Unpin),
+    sink: &mut (impl AsyncWrite + Unpin),
     bytes: &[u8],
 ) -> Poll<io::Result<usize>> {
-    match ready!(Pin::new(writer).poll_write(cx, bytes))? {
+    match ready!(Pin::new(sink).poll_write(cx, bytes))? {
         0 => Poll::Ready(Err(ErrorKind::WriteZero.into())),
         count => Poll::Ready(Ok(count)),
     }

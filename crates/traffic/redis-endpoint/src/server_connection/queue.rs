@@ -43,7 +43,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Registers the writer, to be woken when a request arrives.
+    /// Registers the sending task, to be woken when a request arrives.
     pub(super) fn register_waker(&mut self, waker: &Waker) {
         if self
             .waker
@@ -206,17 +206,17 @@ impl Queue {
             .map(|request| request.outcome(&mut replies))
             .collect::<Option<_>>()?;
 
-        let mut later_writers = BTreeSet::new();
+        let mut clients_with_later_writes = BTreeSet::new();
         let mut finished = Vec::new();
         for (request, outcome) in self.take_sent().into_iter().zip(outcomes).rev() {
             let Some(client) = request.client().map(Rc::as_ptr) else {
                 continue;
             };
             if outcome.had_effect && !request.is_publish() {
-                later_writers.insert(client);
+                clients_with_later_writes.insert(client);
             }
 
-            if outcome.had_effect || later_writers.contains(&client) {
+            if outcome.had_effect || clients_with_later_writes.contains(&client) {
                 finished.push((request, outcome));
             } else {
                 self.requests.push_front(request.rest());

@@ -1,12 +1,12 @@
-//! The Lua scripts that run inside Redis. Each checks the writer's token and stores the highest
-//! one, atomically with the write. A stale writer therefore cannot slip in between.
+//! The Lua scripts that run inside Redis. Each checks the node's session token and stores the
+//! highest one, atomically with the write. A stale node therefore cannot slip in between.
 
 use redis::Script;
 
 /// The prelude of every script.
 ///
-/// `KEYS`: 1 the token, 2 the audit stream, 3 the rejection counts. `ARGV`: 1 the writer's token,
-/// sortable; 2 the command's deadline on this server's clock (`0`: none); 3 the writer's node; 4
+/// `KEYS`: 1 the token, 2 the audit stream, 3 the rejection counts. `ARGV`: 1 the node's session
+/// token, sortable; 2 the command's deadline on this server's clock (`0`: none); 3 the node's id; 4
 /// the length of the audit stream (`0`: no audit).
 ///
 /// The deadline discards commands that were buffered by a stopped server or a network partition,

@@ -13,7 +13,7 @@ use twinsite_rooms::{
 pub(crate) trait StoreUnderTest {
     fn store(&self) -> &dyn PinStore;
 
-    /// Issues a newer token for writers. The store need not have seen it yet.
+    /// Issues a newer token for nodes. The store need not have seen it yet.
     fn raise(&mut self) -> Token;
 
     /// Empties the store. Returns `false` if this store cannot lose data.
@@ -44,7 +44,7 @@ macro_rules! both {
 both!(
     the_first_place_stands_until_it_is_replaced,
     one_of_many_concurrent_placements_wins,
-    a_stale_writer_writes_nothing,
+    a_stale_node_writes_nothing,
     the_highest_token_is_kept,
     the_token_is_raised_again_in_a_store_that_forgot,
     a_refresh_adds_missing_pins_and_keeps_stored_ones,
@@ -114,7 +114,7 @@ async fn one_of_many_concurrent_placements_wins(bench: &mut impl StoreUnderTest)
     assert_eq!((places.len(), chosen), (1, 1), "{places:?}");
 }
 
-async fn a_stale_writer_writes_nothing(bench: &mut impl StoreUnderTest) {
+async fn a_stale_node_writes_nothing(bench: &mut impl StoreUnderTest) {
     let old = bench.raise();
     place(bench.store(), place_request(1, "one", old)).await;
     let newer = bench.raise();
@@ -185,9 +185,9 @@ async fn the_token_is_raised_again_in_a_store_that_forgot(bench: &mut impl Store
     );
 
     let store = bench.store();
-    // The token is raised even though no writer uses the newest token meanwhile.
+    // The token is raised even though no node uses the newest token meanwhile.
     let mut number = 10;
-    let seen = eventually("a stale writer is refused", async || {
+    let seen = eventually("a stale node is refused", async || {
         number += 1;
         match store.place(place_request(number, "one", old)).await {
             Ok(Placement::Stale { seen, .. }) => Some(seen),

@@ -1,10 +1,10 @@
-//! Compares the two entrances of a service, by the effect of their findings and routes on a client
+//! Compares the two entrances of a service, by the effect of their flaws and routes on a client
 //! that has connected. A client that cannot connect takes the other entrance without any help.
 //!
 //! The *active site* is that of the first entrance's owner. Both entrances lead to the upstreams of
 //! that site, and to the same Redis.
 
-use super::{Evidence, Impact, findings};
+use super::{Evidence, Impact, flaws};
 use crate::evidence::routes::{self, RouteFault};
 use crate::evidence::view::View;
 use crate::report::{FaultKind, NodeReport, RedisAccess, StoreView};
@@ -89,13 +89,13 @@ fn deficits(
 
 fn by_grade(view: &View<'_>, entrance: Entrance<'_>) -> Vec<Deficit> {
     let node = entrance.report.node;
-    findings(view, entrance.ip, node)
+    flaws(view, entrance.ip, node)
         .into_iter()
-        .filter(|finding| finding.is_node_fault() && fails_connected_clients(finding.evidence))
-        .map(|finding| Deficit {
-            impact: finding.impact,
-            needs_open_entrance: finding.evidence.is_from_observers(),
-            why: format!("{}: {}", view.name(node), finding.why),
+        .filter(|flaw| flaw.is_node_fault() && fails_connected_clients(flaw.evidence))
+        .map(|flaw| Deficit {
+            impact: flaw.impact,
+            needs_open_entrance: flaw.evidence.is_from_observers(),
+            why: format!("{}: {}", view.name(node), flaw.why),
         })
         .collect()
 }

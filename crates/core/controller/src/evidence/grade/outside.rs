@@ -8,7 +8,7 @@
 //! `Silent` if it has worked before, and `Unreached` if it never has. A *bad* path has worked
 //! before, and is now silent or loses large probes.
 
-use super::finding::{Evidence, Finding, Grade, Impact};
+use super::flaw::{Evidence, Flaw, Grade, Impact};
 use super::observer::{Distance, Observer, Probe};
 use crate::evidence::view::View;
 use crate::report::{FloatingIpView, OutsideView, PathQuality};
@@ -97,15 +97,15 @@ impl<'a> Outside<'a> {
     }
 
     /// Returns the faults of a candidate that the probes from outside show.
-    pub(super) fn findings(&self, node: NodeId) -> Vec<Finding> {
+    pub(super) fn flaws(&self, node: NodeId) -> Vec<Flaw> {
         let is_owner = self
             .view
             .owner(&self.ip.name)
             .is_some_and(|owner| owner.node == node);
         let mut found = if is_owner {
-            self.owner_findings()
+            self.owner_flaws()
         } else {
-            self.standby_finding(node).into_iter().collect()
+            self.standby_flaw(node).into_iter().collect()
         };
 
         // An overloaded node fails probes too. That is no reason to move, because the load would
@@ -114,9 +114,9 @@ impl<'a> Outside<'a> {
         let is_full = report.is_some_and(|it| it.load.is_full);
         let is_full = DisabledRule::FullNodeCountsAsBroken.hook(is_full, false);
         let is_busy = report.is_some_and(|it| it.load.is_busy);
-        for finding in &mut found {
-            if report.is_none() || is_full || (is_busy && finding.evidence == Evidence::Loss) {
-                finding.grade = Grade::Unknown;
+        for flaw in &mut found {
+            if report.is_none() || is_full || (is_busy && flaw.evidence == Evidence::Loss) {
+                flaw.grade = Grade::Unknown;
             }
         }
 
@@ -125,31 +125,28 @@ impl<'a> Outside<'a> {
 
     /// Returns the owner's worst silent port, and its loss of large packets. Without either fault,
     /// an owner that no probe confirms gets an unknown grade.
-    fn owner_findings(&self) -> Vec<Finding> {
+    fn owner_flaws(&self) -> Vec<Flaw> {
         let mut silent: Vec<_> = self
             .graded_port_probes()
             .filter_map(|probe| self.judge_owner_probe(probe))
             .collect();
         let all_ports_silent = silent.len() == self.graded_port_probes().count();
         // Among equal grades, a silence that is located at the owner comes first.
-        silent.sort_by_key(|finding| (finding.grade, finding.evidence));
+        silent.sort_by_key(|flaw| (flaw.grade, flaw.evidence));
 
         // The owner is dead only if all of its ports are silent. The address then counts as not
         // served, unless the silence is too young to be confirmed.
-        let silence = silent
-            .into_iter()
-            .next()
-            .map(|finding| match finding.impact {
-                _ if !all_ports_silent => Finding {
-                    grade: Grade::Impaired,
-                    ..finding
-                },
-                Impact::Unconfirmed => finding,
-                _ => Finding {
-                    impact: Impact::NotServed,
-                    ..finding
-                },
-            });
+        let silence = silent.into_iter().next().map(|flaw| match flaw.impact {
+            _ if !all_ports_silent => Flaw {
+                grade: Grade::Impaired,
+                ..flaw
+            },
+            Impact::Unconfirmed => flaw,
+            _ => Flaw {
+                impact: Impact::NotServed,
+                ..flaw
+            },
+        });
 
         let found: Vec<_> = silence
             .into_iter()
@@ -162,16 +159,16 @@ impl<'a> Outside<'a> {
         self.missing_confirmation().into_iter().collect()
     }
 
-    /// Returns a finding with an unknown grade for an owner without a fault, unless probes or
+    /// Returns a flaw with an unknown grade for an owner without a fault, unless probes or
     /// clients confirm its service.
-    fn missing_confirmation(&self) -> Option<Finding> {
+    fn missing_confirmation(&self) -> Option<Flaw> {
         if self.is_reached() {
             // A near observer does not prove the way through the router.
             if !self.passes_router()
                 && let Some(awaited) = self.new_observer()
             {
                 let why = format!("{} has not reached it yet", awaited.name);
-                return Some(Finding::unknown(&why));
+                return Some(Flaw::unknown(&why));
             }
             return None;
         }
@@ -188,9 +185,9 @@ impl<'a> Outside<'a> {
         } else {
             Impact::Unconfirmed
         };
-        Some(Finding {
+        Some(Flaw {
             impact,
-            ..Finding::unknown("no probe from outside reaches the address")
+            ..Flaw::unknown("no probe from outside reaches the address")
         })
     }
 
@@ -221,7 +218,7 @@ impl<'a> Outside<'a> {
     /// A failure weighs more if it is corroborated: by a second observer, or by the same probe
     /// succeeding at another host. Returns `None` without a credible failure, or while the owner
     /// does not hold the address.
-    fn judge_owner_probe(&self, probe: Probe) -> Option<Finding> {
+    fn judge_owner_probe(&self, probe: Probe) -> Option<Flaw> {
         let (owner, _) = self.holder?;
         let failing = self.failing(probe);
         let first = failing.first()?;
@@ -249,7 +246,7 @@ impl<'a> Outside<'a> {
             .collect::<Vec<_>>()
             .join(", ");
         let Probe::Port(port) = probe else {
-            return Some(Self::loss_finding(&failing, &names, is_corroborated));
+            return Some(Self::loss_flaw(&failing, &names, is_corroborated));
         };
 
         // Unless another host works, the fault may also lie with a single observer, with a shared
@@ -263,7 +260,7 @@ impl<'a> Outside<'a> {
             "it was never reached"
         };
 
-        Some(Finding {
+        Some(Flaw {
             grade: if is_corroborated {
                 Grade::Dead
             } else {
@@ -283,9 +280,9 @@ impl<'a> Outside<'a> {
         })
     }
 
-    /// Returns the finding for the observers, called `names`, whose large probes of the owner fail.
+    /// Returns the flaw for the observers, called `names`, whose large probes of the owner fail.
     /// Without corroboration the grade is unknown, which moves no address.
-    fn loss_finding(failing: &[&Observer<'_>], names: &str, is_corroborated: bool) -> Finding {
+    fn loss_flaw(failing: &[&Observer<'_>], names: &str, is_corroborated: bool) -> Flaw {
         let grade = if is_corroborated {
             Grade::Impaired
         } else {
@@ -300,7 +297,7 @@ impl<'a> Outside<'a> {
             Impact::Lossy
         };
         let why = format!("many large probes fail from {names}");
-        Finding::new(grade, Evidence::Loss, impact, why)
+        Flaw::new(grade, Evidence::Loss, impact, why)
     }
 
     /// Returns the failing observers that neither a new connection nor an equally far observer
@@ -378,7 +375,7 @@ impl<'a> Outside<'a> {
 
     /// Judges a standby by the probes of its own address. It is impaired if a probe succeeds for no
     /// observer, and one of them blames it. Otherwise its grade is unknown until a port is reached.
-    fn standby_finding(&self, node: NodeId) -> Option<Finding> {
+    fn standby_flaw(&self, node: NodeId) -> Option<Flaw> {
         // If any observer probes through the router, only such observers count.
         let others = self.observers.iter().filter(|it| it.node.id != node);
         let is_far = |it: &Observer<'_>| it.is_far() && it.results.has_reached;
@@ -402,13 +399,13 @@ impl<'a> Outside<'a> {
 
         fault.or_else(|| {
             (!self.port_probes().any(is_reached))
-                .then(|| Finding::unknown("no probe from outside reaches its own address"))
+                .then(|| Flaw::unknown("no probe from outside reaches its own address"))
         })
     }
 
     /// Whether an observer's probe of a standby's own address fails, and that counts against the
     /// standby. The observer itself may be at fault, unless it reaches another host, or the same
-    /// probe of the owner has a finding.
+    /// probe of the owner shows a flaw.
     fn blames_standby(&self, observer: &Observer<'_>, node: NodeId, probe: Probe) -> bool {
         let owner_fails_too = || self.judge_owner_probe(probe).is_some();
         match observer.at_host(node, probe) {
@@ -421,7 +418,7 @@ impl<'a> Outside<'a> {
     }
 
     /// Describes an observer's failing probe of a standby's own address.
-    fn standby_fault(observer: &Observer<'_>, node: NodeId, probe: Probe) -> Finding {
+    fn standby_fault(observer: &Observer<'_>, node: NodeId, probe: Probe) -> Flaw {
         let is_lossy = observer.at_host(node, probe).is_lossy();
         let port = if let Probe::Port(port) = probe {
             format!(" at port {port}")
@@ -434,7 +431,7 @@ impl<'a> Outside<'a> {
             "probes of its own public address fail{port} from {name}; check its uplink, \
              gateway and firewall"
         );
-        Finding::new(
+        Flaw::new(
             Grade::Impaired,
             if is_lossy {
                 Evidence::Loss
@@ -558,14 +555,14 @@ impl<'a> Outside<'a> {
             && (is_probed || self.has_traffic(Probe::Large, FRESH_TRAFFIC_AGE_MAX))
     }
 
-    /// Whether clients still get data where the probes of a finding fail.
-    pub(crate) fn has_traffic_despite(&self, finding: &Finding) -> bool {
-        let probe = if let Impact::PortSilent(port) = finding.impact {
+    /// Whether clients still get data where the probes behind a flaw fail.
+    pub(crate) fn has_traffic_despite(&self, flaw: &Flaw) -> bool {
+        let probe = if let Impact::PortSilent(port) = flaw.impact {
             Probe::Port(port)
         } else {
             Probe::Large
         };
-        finding.evidence.is_from_observers() && self.has_traffic(probe, RELEVANT_TRAFFIC_AGE_MAX)
+        flaw.evidence.is_from_observers() && self.has_traffic(probe, RELEVANT_TRAFFIC_AGE_MAX)
     }
 
     /// Whether any observer or client reaches the owner.

@@ -192,7 +192,7 @@ impl Symptom {
     pub(super) fn evidence(&self, view: &View<'_>) -> Option<Evidence> {
         let (node, why) = self.node_fault()?;
         let ip = view.ip(self.ip()?)?;
-        grade::findings(view, ip, node)
+        grade::flaws(view, ip, node)
             .into_iter()
             .find(|it| why.ends_with(&it.why))
             .map(|it| it.evidence)

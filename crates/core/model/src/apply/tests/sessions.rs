@@ -103,7 +103,7 @@ fn a_room_remembers_the_revision_that_placed_it_there() {
 }
 
 #[test]
-fn a_writer_that_missed_a_change_of_owner_is_refused() {
+fn a_node_that_missed_a_change_of_owner_is_refused() {
     let mut cluster = Cluster::new();
     let given = cluster.state.session_token();
     place(&mut cluster, pin(ROOM, "gra-meet-1", None, given));

@@ -263,7 +263,7 @@ fn pause_and_drain_deadlines_are_bounded() {
 }
 
 #[test]
-fn session_writers_do_not_advance_the_state_clock() {
+fn session_writes_do_not_advance_the_state_clock() {
     let mut cluster = Cluster::new();
     let at = cluster.state.wall;
     let wrong = WallTime(2_000_000_000_000);

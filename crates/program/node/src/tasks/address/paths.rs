@@ -56,7 +56,7 @@ impl KernelNetwork {
             .collect()
     }
 
-    /// Returns the times of the last traffic. They change too often to be among the findings.
+    /// Returns the times of the last traffic. They change too often to be in `PathObservations`.
     pub(in crate::tasks) fn last_traffic(&self) -> LastTraffic {
         self.traffic.last.clone()
     }

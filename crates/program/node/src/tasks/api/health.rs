@@ -84,7 +84,8 @@ impl NodeBackend {
         };
 
         let mut health = reported_health(&state, &contacts, summary.as_ref(), &alarms);
-        // The lost quorum replaces all other problems, because the findings behind those are stale.
+        // The lost quorum replaces all other problems, because the observations behind those are
+        // stale.
         if !self.has_quorum() {
             let (headline, problem) =
                 quorum_loss_to_pb(&headline::quorum_loss(&self.shared, &state));
@@ -155,7 +156,7 @@ fn fresh_report(contacts: &Contacts, node: NodeId) -> Option<&NodeReport> {
     }
 }
 
-/// Returns the parts of the health that follow from the controller's findings. Only the leader has
+/// Returns the parts of the health that follow from the controller's summary. Only the leader has
 /// any.
 pub fn reported_health(
     state: &State,

@@ -220,7 +220,8 @@ impl Notifier {
             self.dispatcher.withdraw_alarms();
         }
 
-        // The findings of a leader without a quorum may be wrong, and a successor may know better.
+        // The conclusions of a leader without a quorum may be wrong, and a successor may know
+        // better.
         if !self.has_quorum() {
             // The silence lasts beyond the quorum's return. The wrong alarms clear only when the
             // other nodes' reports and new probes have arrived.
@@ -392,7 +393,7 @@ impl Notifier {
     }
 
     /// Returns the notification about a notice. Without a quorum it returns none, because the
-    /// controller's findings may be wrong.
+    /// controller's conclusions may be wrong.
     fn of_notice(&self, notice: &Notice) -> Option<Notification> {
         if !self.has_quorum() {
             return None;

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use twinsite_cluster_tasks::{PathFindings, record_task_progress, timing, unable_to_serve};
+use twinsite_cluster_tasks::{PathObservations, record_task_progress, timing, unable_to_serve};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::NodeId;
 use twinsite_node_config::config::HostConfig;
@@ -84,8 +84,8 @@ pub(crate) struct ReadinessMonitor {
     pub loaded: HostConfig,
     /// Obstacles that keep this node from serving its addresses.
     pub obstacles: Obstacles,
-    /// Findings about this node's paths to clients.
-    pub paths: watch::Receiver<Arc<PathFindings>>,
+    /// Observations of this node's paths to clients.
+    pub paths: watch::Receiver<Arc<PathObservations>>,
     /// Short description of the node, for systemd.
     pub about: String,
 }

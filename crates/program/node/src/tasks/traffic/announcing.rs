@@ -160,15 +160,15 @@ pub(crate) struct AnnouncementFiles {
 
 impl InstanceClient for AnnouncementFiles {
     async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<ReconcileResult>> {
-        let mut writer = self.announcer.take()?;
+        let mut announcer = self.announcer.take()?;
         let name = self.announced.names.of(wanted.address);
         let text = name.clone().unwrap_or_else(|| wanted.address.to_string());
         let written = tokio::task::spawn_blocking(move || {
-            let done = writer.reconcile(&wanted, name.as_deref());
-            (writer, done)
+            let done = announcer.reconcile(&wanted, name.as_deref());
+            (announcer, done)
         });
-        let (writer, done) = written.await.ok()?; // fails only during process shutdown
-        self.announcer = Some(writer);
+        let (announcer, done) = written.await.ok()?; // fails only during process shutdown
+        self.announcer = Some(announcer);
 
         for delivered in done.iter().filter(|delivered| delivered.result.is_ok()) {
             self.announced.endpoint.publish(&delivered.upstream, &text);

@@ -8,7 +8,7 @@ use twinsite_rooms::{PinUpdate, RoomPin};
 /// A script call. Times are in milliseconds.
 #[derive(Debug, Clone)]
 pub(crate) struct Call {
-    /// The writer's token.
+    /// The node's session token.
     pub(crate) token: Token,
     /// The deadline on the server's clock; 0 means none.
     pub(crate) not_after: u64,
@@ -59,11 +59,11 @@ pub(crate) enum Answer {
 /// The script rules that seeded bugs disable.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct DisabledScriptRules {
-    /// A writer's token is not compared with the newest.
+    /// A node's session token is not compared with the newest.
     pub(crate) token_check: bool,
     /// The first token stays, however much newer the later ones are.
     pub(crate) maximum: bool,
-    /// An emptied store places a room for a writer that has not asked its peers.
+    /// An emptied store places a room for a node that has not asked its peers.
     pub(crate) peers_first: bool,
 }
 

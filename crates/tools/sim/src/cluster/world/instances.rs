@@ -178,8 +178,8 @@ fn up_to(random: &mut fastrand::Rng, max: Duration) -> Duration {
     Duration::from_nanos(random.u64(..=max.as_nanos() as u64))
 }
 
-/// The writer of one node incarnation for the files of its site.
-pub(crate) struct Writer {
+/// The client of one node incarnation for the files of its site.
+pub(crate) struct SimInstanceClient {
     pub(crate) me: NodeId,
     pub(crate) site: SiteName,
     pub(crate) files: Files,
@@ -190,7 +190,7 @@ pub(crate) struct Writer {
     pub(crate) random: fastrand::Rng,
 }
 
-impl InstanceClient for Writer {
+impl InstanceClient for SimInstanceClient {
     async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<ReconcileResult>> {
         let decided = Executor::now();
         let mut done = Vec::new();
@@ -206,7 +206,7 @@ impl InstanceClient for Writer {
     }
 }
 
-impl Writer {
+impl SimInstanceClient {
     /// Writes as the real implementation does: token first, under a lock with a timeout.
     async fn write(
         &mut self,

@@ -2,7 +2,7 @@
 //! a simulated machine.
 
 use super::driver::tools;
-use super::instances::Writer;
+use super::instances::SimInstanceClient;
 use super::net::{MessageHandlers, NetHandle, SimContext};
 use super::observations::{SimObservations, VersionedReports};
 use super::paths::SimNetwork;
@@ -145,7 +145,13 @@ fn task_inputs(
     start: &ProcessStart,
     handles: &NodeHandles,
     network: SimNetwork,
-) -> TaskInputs<SimRuntime, NetHandle, Writer, impl HostNetwork + use<>, impl ProbeSource + use<>> {
+) -> TaskInputs<
+    SimRuntime,
+    NetHandle,
+    SimInstanceClient,
+    impl HostNetwork + use<>,
+    impl ProbeSource + use<>,
+> {
     let NodeHandles {
         context,
         rooms,
@@ -178,7 +184,7 @@ fn task_inputs(
         host,
         rooms.sessions.clone(),
         Arc::clone(prober),
-        paths.findings(),
+        paths.observations(),
     );
 
     TaskInputs {
@@ -187,7 +193,7 @@ fn task_inputs(
             spec: ClusterSpec::clone(&start.spec),
             recovery: start.recovery.clone(),
         },
-        instances: Writer {
+        instances: SimInstanceClient {
             me,
             site,
             files,

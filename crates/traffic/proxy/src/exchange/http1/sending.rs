@@ -43,7 +43,7 @@ pub(super) enum SendError {
 
 /// The write state of a request.
 #[derive(Default)]
-pub(super) struct RequestWriter {
+pub(super) struct RequestSender {
     /// Bytes to write first: the request head, a chunk size, or a small part of the body.
     prefix: Vec<u8>,
     /// Number of bytes of `prefix` already written.
@@ -68,8 +68,8 @@ pub(super) struct RequestWriter {
     is_broken: bool,
 }
 
-impl RequestWriter {
-    /// Resets the writer for a new request, and encodes its head. [`Self::poll`] sends it.
+impl RequestSender {
+    /// Resets the sender for a new request, and encodes its head. [`Self::poll`] sends it.
     pub(super) fn begin(&mut self, request: &RequestHead<'_>, body: Option<RequestBody>) {
         // The previous request's buffer is reused, to save an allocation.
         let mut prefix = std::mem::take(&mut self.prefix);

@@ -29,7 +29,7 @@ impl Grade {
     }
 }
 
-/// The source of a finding.
+/// The source of a flaw.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Evidence {
     /// The host's own checks of its path to clients.
@@ -113,7 +113,7 @@ impl Impact {
 
 /// A reason why a candidate is not good.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Finding {
+pub(crate) struct Flaw {
     pub(crate) grade: Grade,
     pub(crate) evidence: Evidence,
     pub(crate) impact: Impact,
@@ -121,7 +121,7 @@ pub(crate) struct Finding {
     pub(crate) why: String,
 }
 
-impl Finding {
+impl Flaw {
     pub(super) fn new(
         grade: Grade,
         evidence: Evidence,
