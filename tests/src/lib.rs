@@ -456,7 +456,6 @@ impl TestCluster {
         exits::fail_for(&described.collect::<Vec<_>>());
     }
 
-    /// A node's process.
     pub fn node(name: &NodeName) -> ProcessName {
         ProcessName::Node(name.clone())
     }
@@ -490,7 +489,6 @@ pub fn all_are_reporting(status: &Value) -> bool {
         .is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
 }
 
-/// Writes the client file of a cluster.
 fn write_client_file(directory: &Path, layout: &Layout) -> PathBuf {
     let path = directory.join("client.toml");
     fs::write(&path, client_file(layout, &layout.nodes)).unwrap_or_else(|error| panic!("{error}"));

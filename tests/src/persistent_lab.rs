@@ -43,7 +43,6 @@ impl PersistentLab {
         }
     }
 
-    /// The network namespace of a host.
     pub fn namespace(&self, host: &str) -> String {
         format!("twinsite-lab-{}-{host}", self.up["pid"])
     }

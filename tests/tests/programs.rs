@@ -46,7 +46,6 @@ async fn cluster() -> TestCluster {
     lab
 }
 
-/// Returns the leader and the other nodes.
 fn leader_and_followers(lab: &TestCluster) -> (NodeLayout, Vec<NodeLayout>) {
     let status = lab.wait("a leader", SOON, |status| status["leader"].is_string());
     let nodes = lab.cluster.layout().nodes.iter().cloned();

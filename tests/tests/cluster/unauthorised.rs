@@ -20,7 +20,6 @@ use twinsite_pki::CertificateAuthority;
 use twinsite_tests::{TestCluster, all_are_reporting, owner, time_limit};
 
 const SOON: Duration = Duration::from_secs(20);
-/// Duration of the connection flood.
 const FLOOD: Duration = Duration::from_secs(6);
 
 const OF_NODES: [&str; 2] = [

@@ -9,7 +9,6 @@ use super::two_sites::TwoSites;
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{from_toml, to_toml};
 
-/// Appends sections to a specification.
 fn append(spec: &mut ClusterSpec, sections: &str) {
     *spec = from_toml(&(to_toml(spec).unwrap() + sections)).unwrap();
 }

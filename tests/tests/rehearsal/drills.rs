@@ -97,7 +97,6 @@ impl Drop for DrillProcess {
     }
 }
 
-/// Returns all descendants of a process.
 fn descendants(of: u32) -> Vec<ProcessIdentity> {
     let parent = |pid: u32| -> Option<u32> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;

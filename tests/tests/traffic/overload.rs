@@ -37,7 +37,6 @@ struct Node {
     metrics: SocketAddr,
 }
 
-/// The outcome for one client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClientOutcome {
     Answer(u16),
@@ -140,7 +139,6 @@ impl Node {
             .unwrap()
     }
 
-    /// Returns the process's CPU time.
     fn cpu_time(&self) -> Duration {
         let threads = fs::read_dir(format!("/proc/{}/task", self.process.id())).unwrap();
         let times = threads.filter_map(|thread| {

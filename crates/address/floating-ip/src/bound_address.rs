@@ -26,7 +26,6 @@ use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
 
-/// Interval between admission checks.
 const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which a changed admission has taken effect.
 pub const ADMISSION_DELAY: Duration =
@@ -114,7 +113,6 @@ impl State {
         }
     }
 
-    /// Ensures that this host has the address.
     fn ensure_assigned(&self) -> Result<(), AddressProviderError> {
         match &self.interface {
             Some(interface) => netlink::ensure_assigned(self.address, interface),

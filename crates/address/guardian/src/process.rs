@@ -60,7 +60,6 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Silence after which the guardian checks whether a holder is exiting. It is longer than the pause
 /// between heartbeats.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(25);
-/// Timeout for the `Hello` frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone)]

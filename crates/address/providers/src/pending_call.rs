@@ -10,7 +10,6 @@ use twinsite_model::NodeId;
 #[derive(Debug, Default)]
 pub(super) struct PendingCall<T>(Mutex<Option<Call<T>>>);
 
-/// One call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Call<T> {
     /// The target node of the call.

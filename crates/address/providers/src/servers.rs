@@ -35,7 +35,6 @@ impl RouteTargets {
         )
     }
 
-    /// A node's server.
     pub(super) fn server_of(&self, node: NodeId) -> Option<&NodeServer> {
         self.servers.iter().find(|server| server.node == node)
     }

@@ -52,7 +52,6 @@ pub(super) enum MockResponse {
     Silence,
 }
 
-/// Builds a JSON response.
 pub(super) fn json_response(status: u16, json: &serde_json::Value) -> MockResponse {
     MockResponse::Answer(
         status,
@@ -125,7 +124,6 @@ impl StrictServer {
         self.folder.path().join("ca.pem")
     }
 
-    /// Writes a secret to a file.
     pub(super) fn secret(&self, name: &str, secret: &str) -> super::SecretFile {
         let path = self.folder.path().join(name);
         std::fs::write(&path, secret).unwrap();

@@ -83,7 +83,6 @@ pub type DrillMessages = tokio::sync::mpsc::Receiver<Result<v1::RunDrillResponse
 /// hint, which the server follows.
 #[tonic::async_trait]
 pub trait ApiBackend: Send + Sync + 'static {
-    /// Returns this node's id and name.
     fn me(&self) -> (NodeId, NodeName);
     /// The newest state applied here.
     fn local_state(&self) -> Arc<State>;
@@ -142,7 +141,6 @@ pub trait ApiBackend: Send + Sync + 'static {
     async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError>;
     /// Returns the certificates and nodes that this node refuses.
     fn exclusions(&self) -> v1::ListExclusionsResponse;
-    /// Withdraws a certificate.
     async fn withdraw_certificate(
         &self,
         caller: &str,

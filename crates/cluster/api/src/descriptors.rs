@@ -11,7 +11,6 @@ pub(crate) const PATH_PREFIX: &str = "/twinsite.v1.";
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap_or_default());
 
-/// Returns the full names of the services.
 pub fn service_names() -> Vec<String> {
     POOL.services()
         .map(|service| service.full_name().to_owned())
@@ -49,7 +48,6 @@ pub(crate) fn event_kinds() -> Vec<FieldDescriptor> {
         .collect()
 }
 
-/// Returns the field number of an event's kind.
 pub(crate) fn kind_number(event: &v1::Event) -> u32 {
     let mut bytes = Vec::new();
     if let Some(kind) = &event.event {

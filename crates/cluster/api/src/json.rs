@@ -110,7 +110,6 @@ pub fn event_fields(wire: &v1::Event) -> Option<(String, Value)> {
     Some((kind, fields))
 }
 
-/// Returns the JSON form of an error.
 pub fn error_json(error: &ApiError) -> Value {
     json!({
         "code": code(error.reason.code()).0,
@@ -125,7 +124,6 @@ fn error_line(error: &ApiError) -> Bytes {
     format!("{}\n", json!({ "error": error_json(error) })).into()
 }
 
-/// Returns the HTTP response for an error.
 pub fn error_response(error: &ApiError) -> Response<Body> {
     let mut response = with_headers("application/json", Body::new(Full::new(error_line(error))));
     *response.status_mut() = code(error.reason.code()).1;

@@ -14,7 +14,6 @@ use tonic::{Code, Status};
 /// Metadata with an id that all attempts of one call share. It stands in for a missing request id.
 pub(crate) const CALL_ID: &str = "twinsite-call-id";
 
-/// Returns a random id for a request.
 pub(crate) fn random_id() -> String {
     format!("{:032x}", fastrand::u128(..))
 }

@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
-use twinsite_model::{Incarnation, NodeId, Token};
+use twinsite_model::{Incarnation, NodeId, SessionToken};
 
 /// The handles that all tasks of one incarnation share.
 pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
@@ -54,9 +54,8 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     pub(crate) routes: Routes,
     /// Notified of changes that may need a new announcement.
     pub(crate) announce_again: Arc<Notify>,
-    /// The token of the last announcement, for reports. This counter grows with each change of any
-    /// address's owner, so it shows which changes the announcement reflects.
-    pub(crate) announced_token: Arc<Mutex<Token>>,
+    /// The session token of the last announcement, for reports.
+    pub(crate) announced_token: Arc<Mutex<SessionToken>>,
     /// The use of the writers of TCP routes, for reports.
     pub(crate) writers: Mutex<WriterStatus>,
     /// The observations of the managed Redis, once their task exists.

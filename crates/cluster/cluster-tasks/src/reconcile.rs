@@ -70,7 +70,7 @@ pub struct StateReconciler<M: NodeRuntime, P: PeerRpc, S: NodeHooks> {
     hooks: S,
     sessions: Sessions,
     outside: Arc<ExternalProber>,
-    /// `None` on a witness, a node that only votes.
+    /// `None` on a witness.
     traffic: Option<ClientTraffic>,
     ip_supervisor: FloatingIpSupervisor<M>,
     /// The state of the last pass.

@@ -140,7 +140,6 @@ impl SingleNode {
         .await;
     }
 
-    /// Returns the name of the first floating IP.
     pub(crate) fn ip(&self) -> FloatingIpName {
         self.spec.floating_ips[0].name.clone()
     }

@@ -34,7 +34,6 @@ pub struct RaftOptions {
     pub membership: MembershipCheck,
     /// Heartbeat and election timeouts.
     pub timing: Timing,
-    /// Bias of the election timer.
     pub bias: ElectionBias,
     /// Delay before the node participates. It must be at least `election_max` minus the age of the
     /// process. A restarted voter has forgotten which leader holds its lease, and must not vote

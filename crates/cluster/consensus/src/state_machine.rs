@@ -18,7 +18,6 @@ use std::io;
 use std::sync::Arc;
 use twinsite_model::{Format, State, encoding};
 
-/// The state machine of one node.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     core: Arc<Mutex<Core>>,

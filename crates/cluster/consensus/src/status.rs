@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use twinsite_model::NodeId;
 
-/// Index of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogIndex(pub u64);
 
@@ -36,7 +35,6 @@ pub struct MemberStatus {
     pub matched: Option<LogIndex>,
 }
 
-/// Raft status of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
     pub node: NodeId,

@@ -364,7 +364,6 @@ mod tests {
         line(directive)
     }
 
-    /// Formats a document as one line.
     fn format_document(text: &str) -> String {
         let document = read(text).unwrap();
         let mut parts: Vec<String> = document

@@ -132,7 +132,6 @@ fn earliest(times: impl IntoIterator<Item = Option<BootTime>>) -> Option<BootTim
     times.into_iter().flatten().min()
 }
 
-/// Context of one evaluation pass.
 struct EvaluationPass<'a> {
     controller: &'a mut Controller,
     now: BootTime,

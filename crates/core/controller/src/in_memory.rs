@@ -186,7 +186,6 @@ impl InMemoryCluster {
     }
 }
 
-/// The command that records a start of a node.
 pub fn start_command(node: NodeId, incarnation: Incarnation) -> Command {
     Command::RecordIncarnation {
         node,
@@ -196,7 +195,6 @@ pub fn start_command(node: NodeId, incarnation: Incarnation) -> Command {
     }
 }
 
-/// The release of an owner's token.
 pub fn release(ip: &FloatingIpName, owner: &Owner, by: ReleaseSource) -> Input {
     let Owner {
         node,

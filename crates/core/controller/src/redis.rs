@@ -42,8 +42,8 @@ use std::time::Duration;
 use twinsite_model::released_text::RedisSwitchKind;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    BootTime, Command, DisabledRule, Format, NodeId, RedisCommand, RedisLoss, RedisMode,
-    RedisPrimary, RedisSwitch, Token,
+    BootTime, Command, DisabledRule, Format, NodeId, PrimaryToken, RedisCommand, RedisLoss,
+    RedisMode, RedisPrimary, RedisSwitch,
 };
 
 /// Timeout for two servers to swap roles gracefully, after which the old primary continues.
@@ -190,7 +190,7 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
 
 fn appoint(
     view: &View<'_>,
-    after: Option<Token>,
+    after: Option<PrimaryToken>,
     next: (NodeId, RedisServerView),
     loss: Option<RedisLoss>,
 ) -> NextAction {
@@ -199,7 +199,7 @@ fn appoint(
 
 fn appointment(
     view: &View<'_>,
-    after: Option<Token>,
+    after: Option<PrimaryToken>,
     (node, server): (NodeId, RedisServerView),
     loss: Option<RedisLoss>,
 ) -> RedisCommand {

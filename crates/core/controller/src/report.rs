@@ -21,8 +21,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_model::{
     CertificateSerial, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId,
-    ProviderCallId, ProviderCallOutcome, RequestLog, Revision, RoomKey, Timing, Token,
-    UpstreamName, WallTime,
+    ProviderCallId, ProviderCallOutcome, RequestLog, Revision, RoomKey, SessionToken, Timing,
+    Token, UpstreamName, WallTime,
 };
 
 /// Maximum length of a detail line that is kept from a report, in characters.
@@ -104,7 +104,6 @@ pub struct NodeReport {
     pub provider_requests: Box<RequestLog>,
     /// The routes about which the node knows more than its votes tell.
     pub routes: Box<RouteViews>,
-    /// The node's lesser faults.
     pub faults: NodeFaults,
     /// The node's running or recent time without a quorum.
     pub quorum_gap: Option<QuorumGap>,
@@ -320,9 +319,8 @@ pub struct AnnouncedView {
     pub upstream: UpstreamName,
     /// The media address that the instance gives to its clients.
     pub address: IpAddr,
-    /// The token under which that was derived
-    /// ([`State::session_token`](twinsite_model::State::session_token)).
-    pub token: Token,
+    /// The session token under which that was derived.
+    pub token: SessionToken,
 }
 
 /// A node's load.

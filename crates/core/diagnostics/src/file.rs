@@ -32,7 +32,6 @@ pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
         .map_err(|problem| io::Error::new(io::ErrorKind::InvalidData, problem))
 }
 
-/// Reads a text file.
 pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, FileError> {
     let failed = |diagnostic| FileError::new(path.display(), diagnostic);
     let bytes = read_bytes(path, bytes_max).map_err(|error| {
@@ -45,7 +44,6 @@ pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, FileError> {
     decode(&bytes).map_err(failed)
 }
 
-/// Reads and parses a TOML file.
 pub fn read_toml<T: DeserializeOwned>(path: &Path, bytes_max: usize) -> Result<T, FileError> {
     parse_toml(&read_text(path, bytes_max)?)
         .map_err(|diagnostic| FileError::new(path.display(), diagnostic))

@@ -11,7 +11,6 @@ pub use keys::KeyPositions;
 use crate::diagnostic::{Diagnostic, TextPosition};
 use serde::de::DeserializeOwned;
 
-/// Parses a TOML text.
 pub fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, Diagnostic> {
     toml::from_str(text).map_err(|error| diagnose(&error, text))
 }

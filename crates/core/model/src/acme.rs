@@ -262,7 +262,6 @@ pub enum AcmeCommand {
     Update {
         /// The proposer, which must be the issuer.
         issuer: NodeId,
-        /// The certificate's host names.
         hosts: HostNames,
         record: Arc<ManagedCertificate>,
     },
@@ -270,7 +269,6 @@ pub enum AcmeCommand {
     Renew { certificates: BTreeSet<HostNames> },
     /// Installs a certificate from another source. The cluster renews it like its own.
     Import {
-        /// The certificate's host names.
         hosts: HostNames,
         certificate: Arc<IssuedCertificate>,
     },

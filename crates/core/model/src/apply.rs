@@ -31,7 +31,6 @@ pub use refusal::Refusal;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApplyResult {
     /// The state's revision afterwards.
@@ -70,8 +69,8 @@ enum Admission {
 type HandlerResult = Result<(Effect, Vec<Event>), Refusal>;
 
 impl State {
-    /// Applies one committed command. `index` is its log index, which must increase. Only a command
-    /// that changes the state gets a revision and events, and has its request id remembered.
+    /// Applies one committed command. Only a command that changes the state gets a revision and
+    /// events, and has its request id remembered.
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> ApplyResult {
         assert!(
             index > self.revision.0,
@@ -140,7 +139,6 @@ impl State {
         }
     }
 
-    /// Returns the names of the upstreams in force.
     fn upstream_names(&mut self) -> Result<Arc<BTreeSet<UpstreamName>>, Refusal> {
         Ok(self
             .upstream_index

@@ -6,7 +6,7 @@ use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
     DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId,
-    Revision, RoomKey, RouteName, Token, UpstreamName,
+    Revision, RoomKey, RouteName, SessionToken, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
 use crate::redis::RedisCommand;
@@ -219,8 +219,8 @@ pub enum Command {
     RecordAnnounced {
         /// The node that read the addresses back.
         by: NodeId,
-        /// Each upstream, its address, and the token under which the address was derived.
-        announced: Vec<(UpstreamName, IpAddr, Token)>,
+        /// Each upstream, its address, and the session token under which it was derived.
+        announced: Vec<(UpstreamName, IpAddr, SessionToken)>,
     },
     /// Places a room in the embedded store, if the room is unplaced or is on the upstream
     /// `replace`.
@@ -231,13 +231,13 @@ pub enum Command {
         /// The placement that may be overwritten (a failed upstream).
         replace: Option<UpstreamName>,
         /// The placing node's session token; refused if the store has seen a newer one.
-        token: Token,
+        token: SessionToken,
     },
     /// Confirms rooms that are in use.
     TouchRooms {
         rooms: Vec<RoomKey>,
         /// The placing node's session token.
-        token: Token,
+        token: SessionToken,
     },
     /// Removes rooms that were unused for the configured time.
     ExpireRooms {
@@ -301,7 +301,6 @@ pub enum Command {
     RotateTicketKey { secret: TicketSecret },
     /// Withdraws a certificate before it expires.
     WithdrawCertificate {
-        /// The certificate's serial number.
         serial: CertificateSerial,
         /// Reason for the withdrawal.
         reason: String,

@@ -5,8 +5,8 @@ use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RoomKey,
-    RouteName, Token, UpstreamName,
+    DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, PrimaryToken,
+    ProviderCallId, RoomKey, RouteName, SessionToken, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
 use crate::redis::{RedisLoss, RedisMode};
@@ -48,7 +48,6 @@ pub enum Event {
     TicketKeyRotated,
     /// A certificate was withdrawn.
     CertificateWithdrawn {
-        /// The certificate's serial number.
         serial: CertificateSerial,
         /// The operator who withdrew the certificate.
         by: String,
@@ -56,7 +55,6 @@ pub enum Event {
     },
     /// The cluster has a new server certificate.
     CertificateIssued {
-        /// The certificate's host names.
         hosts: HostNames,
         /// The serial number.
         serial: String,
@@ -65,14 +63,12 @@ pub enum Event {
     },
     /// An attempt to get a server certificate failed.
     CertificateOrderFailed {
-        /// The certificate's host names.
         hosts: HostNames,
         /// The error, with its remedy.
         error: String,
     },
     /// The order or the schedule of a server certificate changed.
     CertificateUpdated {
-        /// The certificate's host names.
         hosts: HostNames,
         /// The new status in a few words.
         status: String,
@@ -194,15 +190,15 @@ pub enum Event {
     AnnouncedChanged {
         upstream: UpstreamName,
         address: IpAddr,
-        /// The token under which it was derived.
-        token: Token,
+        /// The session token under which it was derived.
+        token: SessionToken,
     },
     /// A room was placed.
     RoomPinned {
         room: RoomKey,
         upstream: UpstreamName,
         /// The session token of the write.
-        token: Token,
+        token: SessionToken,
     },
     /// Unused rooms were removed.
     RoomsExpired {
@@ -261,14 +257,14 @@ pub enum Event {
     /// Endpoints can no longer use the old primary Redis.
     RedisFenced {
         /// The fenced token.
-        token: Token,
+        token: PrimaryToken,
     },
     /// A Redis server was appointed primary.
     RedisAppointed {
         /// The node on whose host the server runs.
         node: NodeId,
         /// The token under which endpoints use the primary.
-        token: Token,
+        token: PrimaryToken,
         /// Whether writes wait for a replica.
         mode: RedisMode,
         /// The possible data loss.
@@ -300,7 +296,6 @@ impl Event {
 }
 
 /// Describes an event of the managed Redis in one line for operators; `None` for other events.
-/// `name` returns a node's name.
 pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {
         Event::RedisGivenUp { to: Some(to), why } => {

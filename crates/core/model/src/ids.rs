@@ -267,7 +267,10 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// The fencing token: `(generation, epoch)`, compared in that order, everywhere.
+/// A fencing token: `(generation, epoch)`, compared in that order, everywhere.
+///
+/// A plain *token* identifies one ownership of a floating IP, so that others can reject an old
+/// owner. [`SessionToken`] and [`PrimaryToken`] have the same form, and count other changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Token {
     /// Compared first: a forced recovery outranks every epoch before it.
@@ -291,6 +294,13 @@ impl fmt::Display for Token {
         write!(f, "{}.{}", self.generation, self.epoch)
     }
 }
+
+/// A *session token* counts the changes of owner of all floating IPs. The session store and the
+/// announcements reject a node that has missed such a change.
+pub type SessionToken = Token;
+
+/// A *primary token* identifies one appointment of the primary Redis. A permit holds for only one.
+pub type PrimaryToken = Token;
 
 /// Why a string is not a token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

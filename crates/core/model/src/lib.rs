@@ -34,8 +34,8 @@ pub use event::Event;
 pub use format::Format;
 pub use ids::{
     CertificateName, ClusterName, DrillId, Epoch, FloatingIpName, Generation, HardwareAddress,
-    Incarnation, InterfaceName, NameError, NodeId, NodeName, OperationId, PersonName,
-    ProviderCallId, Revision, RoomKey, RouteName, SiteName, Token, UpstreamName,
+    Incarnation, InterfaceName, NameError, NodeId, NodeName, OperationId, PersonName, PrimaryToken,
+    ProviderCallId, Revision, RoomKey, RouteName, SessionToken, SiteName, Token, UpstreamName,
 };
 pub use operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,

@@ -302,7 +302,6 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// The record of a step, if it has begun.
     pub fn step(&self, step: Step) -> Option<&StepRecord> {
         self.steps.iter().find(|record| record.step == step)
     }

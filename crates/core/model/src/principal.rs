@@ -61,7 +61,6 @@ pub enum Principal {
 }
 
 impl Principal {
-    /// Returns the certificate's URI name.
     pub fn uri(&self, cluster: &ClusterName) -> String {
         match self {
             Self::Node(id) => format!("twinsite://{cluster}/node/{id}"),

@@ -5,7 +5,7 @@
 //! within a known time, and the next primary can be appointed. The switch needs no
 //! acknowledgements, so a partitioned node cannot block it.
 
-use crate::ids::{Epoch, NodeId, Token};
+use crate::ids::{Epoch, NodeId, PrimaryToken};
 use crate::time::WallTime;
 use std::collections::VecDeque;
 use std::fmt;
@@ -60,7 +60,7 @@ impl RedisState {
     }
 
     /// The token of the last primary.
-    pub fn token(&self) -> Option<Token> {
+    pub fn token(&self) -> Option<PrimaryToken> {
         self.primary.as_ref().map(|primary| primary.token)
     }
 }
@@ -74,7 +74,7 @@ pub struct RedisPrimary {
     /// this primary.
     pub incarnation: RedisIncarnation,
     /// The token under which endpoints use the primary.
-    pub token: Token,
+    pub token: PrimaryToken,
     /// Time of the appointment.
     pub since: WallTime,
     /// Whether writes wait for a replica.
@@ -102,7 +102,7 @@ pub struct RedisSwitch {
 /// A change of the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisMove {
-    pub token: Token,
+    pub token: PrimaryToken,
     /// The previous primary.
     pub from: Option<NodeId>,
     /// The new primary.
@@ -150,7 +150,7 @@ pub enum RedisCommand {
     /// Begins a switch. Endpoints may no longer use the primary.
     Begin {
         /// The primary's token. The command is rejected if the token has changed.
-        from: Option<Token>,
+        from: Option<PrimaryToken>,
         /// The node of the next primary; `None` selects the server with the most data.
         to: Option<NodeId>,
         /// The reason for the switch.
@@ -159,12 +159,12 @@ pub enum RedisCommand {
     /// Records that endpoints can no longer use the old primary.
     Fence {
         /// The fenced token.
-        token: Token,
+        token: PrimaryToken,
     },
     /// Appoints the primary.
     Appoint {
         /// The previous primary's token. The command is rejected if the token has changed.
-        after: Option<Token>,
+        after: Option<PrimaryToken>,
         /// The node on whose host the server runs.
         node: NodeId,
         /// The server's incarnation.
@@ -179,7 +179,7 @@ pub enum RedisCommand {
     /// Sets whether writes wait for a replica.
     SetMode {
         /// The primary's token.
-        token: Token,
+        token: PrimaryToken,
         mode: RedisMode,
     },
 }

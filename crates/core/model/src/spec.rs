@@ -343,7 +343,6 @@ impl ClusterSpec {
         self.nodes.len() == other.nodes.len() && self.nodes.iter().all(is_same)
     }
 
-    /// The node with this id.
     pub fn node(&self, id: NodeId) -> Option<&NodeSpec> {
         self.nodes.iter().find(|node| node.id == id)
     }
@@ -352,19 +351,16 @@ impl ClusterSpec {
         self.nodes.iter().find(|node| node.name == *name)
     }
 
-    /// The site with this name.
     pub fn site(&self, name: &SiteName) -> Option<&SiteSpec> {
         self.sites.iter().find(|site| site.name == *name)
     }
 
-    /// The upstream with this name.
     pub fn upstream(&self, name: &UpstreamName) -> Option<&UpstreamSpec> {
         self.upstreams
             .iter()
             .find(|upstream| upstream.name == *name)
     }
 
-    /// The floating IP with this name.
     pub fn floating_ip(&self, name: &FloatingIpName) -> Option<&FloatingIpSpec> {
         self.floating_ips.iter().find(|ip| ip.name == *name)
     }

@@ -20,7 +20,7 @@ use crate::drill::{DrillRecord, RunningDrill};
 use crate::format::Format;
 use crate::ids::{
     ClusterName, Epoch, FloatingIpName, Generation, Incarnation, NodeId, NodeName, OperationId,
-    ProviderCallId, Revision, RoomKey, RouteName, SiteName, Token, UpstreamName,
+    ProviderCallId, Revision, RoomKey, RouteName, SessionToken, SiteName, UpstreamName,
 };
 use crate::operation::{Operation, Outcome, Reason};
 use crate::redis::RedisState;
@@ -169,7 +169,6 @@ pub struct EarlierSpec {
     pub spec: Arc<ClusterSpec>,
 }
 
-/// One node's current incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeIncarnation {
     pub incarnation: Incarnation,
@@ -269,8 +268,8 @@ impl FloatingIpState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnouncedRecord {
     pub address: IpAddr,
-    /// The token under which it was derived: the [`State::session_token`] of that time.
-    pub token: Token,
+    /// The session token under which it was derived.
+    pub token: SessionToken,
     /// Time since which the upstream has announced the address.
     pub since: WallTime,
     /// The node that read it back.
@@ -282,7 +281,7 @@ pub struct AnnouncedRecord {
 pub struct Pin {
     pub upstream: UpstreamName,
     /// The session token under which it was written.
-    pub token: Token,
+    pub token: SessionToken,
     /// When it was written or last confirmed.
     pub touched: WallTime,
     /// The revision that placed the room; `None` if the format of that time did not record it.
@@ -292,8 +291,8 @@ pub struct Pin {
 /// Session placement in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EmbeddedSessions {
-    /// The highest token seen in an accepted write.
-    pub token: Token,
+    /// The highest session token seen in an accepted write.
+    pub token: SessionToken,
     pub pins: SharedMap<RoomKey, Pin>,
 }
 
@@ -405,16 +404,14 @@ impl State {
         }
     }
 
-    /// Returns the token that guards session writes. It grows with every change of any owner and
-    /// every forced recovery, so that the store rejects a node that missed a change.
-    pub fn session_token(&self) -> Token {
-        Token {
+    /// Returns the present session token. It also grows with every forced recovery.
+    pub fn session_token(&self) -> SessionToken {
+        SessionToken {
             generation: self.generation,
             epoch: self.moves,
         }
     }
 
-    /// The owner of a floating IP.
     pub fn owner(&self, ip: &FloatingIpName) -> Option<&Owner> {
         self.floating_ips.get(ip).and_then(|ip| ip.owner.as_ref())
     }
@@ -434,7 +431,6 @@ impl State {
         site.announced_ip
     }
 
-    /// The site of a floating IP's owner.
     pub fn owner_site(&self, ip: &FloatingIpName) -> Option<&SiteName> {
         let owner = self.owner(ip)?;
         self.spec.as_ref()?.node(owner.node).map(|node| &node.site)

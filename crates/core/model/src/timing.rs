@@ -23,7 +23,6 @@ pub struct Timing {
     pub lease: Duration,
     /// `K`: allowance for kernel ticks, the guardian's wake-up and a kill.
     pub slack: Duration,
-    /// Timeout of one provider call.
     pub provider_call: Duration,
     /// `r`: the bound on the rate error of any clock in the cluster, in parts per million.
     pub drift_ppm: u32,

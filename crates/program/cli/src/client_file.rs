@@ -202,7 +202,6 @@ pub fn forget_demo(file: &Path) {
     }
 }
 
-/// Creates an API client from a client file.
 pub fn client(file: &ClientFile) -> Result<Client, CliError> {
     let credentials = live_credentials::of_command(&file.tls)?;
     let status = CertificateStatus::of(&credentials).ok();

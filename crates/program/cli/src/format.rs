@@ -21,7 +21,6 @@ pub(crate) fn kind(wire: v1::OperationKind) -> &'static str {
     twinsite_api::convert::kind(wire).map_or("?", twinsite_model::OperationKind::as_str)
 }
 
-/// Returns the name of a move's reason.
 pub(crate) fn reason(wire: v1::MoveReason) -> &'static str {
     twinsite_api::convert::reason(wire).map_or("?", twinsite_model::Reason::as_str)
 }
@@ -31,7 +30,6 @@ pub(crate) fn step(wire: v1::Step) -> &'static str {
     twinsite_api::convert::step(wire).map_or("?", twinsite_model::Step::as_str)
 }
 
-/// Returns the name of a move's trigger.
 pub(crate) fn trigger(wire: v1::MoveWay) -> &'static str {
     twinsite_api::convert::way(wire).map_or(
         "?",

@@ -2,7 +2,6 @@
 
 use crate::error::{CliError, Exit};
 
-/// Creates the tokio runtime for a command.
 pub fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(2).enable_all().build();

@@ -77,7 +77,6 @@ pub(crate) fn list(heading: &str, json: bool) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Whether the scenario needs a lab's network.
 pub(crate) fn needs_lab(scenario: &Scenario) -> bool {
     scenario.guards.network == NetworkRequirement::Lab
 }

@@ -7,7 +7,7 @@ use http::uri::Authority;
 use std::io;
 
 /// Returns 128 random bits as text.
-pub(crate) fn random_token() -> io::Result<String> {
+pub(crate) fn random_secret() -> io::Result<String> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)))

@@ -1,6 +1,6 @@
 //! The console's HTTP server on loopback. It calls the cluster with the certificate of its client.
 
-use crate::guard::{has_secret, is_own_origin, random_token};
+use crate::guard::{has_secret, is_own_origin, random_secret};
 use crate::monitor::ClusterMonitor;
 use bytes::Bytes;
 use futures_util::stream::unfold;
@@ -61,7 +61,7 @@ impl ConsoleServer {
         Ok(Self {
             address: listener.local_addr()?,
             listener,
-            secret: random_token()?,
+            secret: random_secret()?,
         })
     }
 
@@ -164,7 +164,7 @@ impl Session {
 /// Returns the page, which contains no data of the cluster. Only its own script may run, and it may
 /// call only this server.
 fn page() -> io::Result<Response<Body>> {
-    let nonce = random_token()?;
+    let nonce = random_secret()?;
     let html = PAGE
         .replace("{nonce}", &nonce)
         .replace("{style}", STYLE)

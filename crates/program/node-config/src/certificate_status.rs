@@ -209,7 +209,6 @@ fn is_signed(
         .is_ok()
 }
 
-/// Serial number of a certificate.
 pub fn serial(certificate: &CertificateDer<'_>) -> Option<CertificateSerial> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     certificate.serial.to_str_radix(16).parse().ok()

@@ -360,7 +360,6 @@ pub fn read_stored_cluster(path: &Path) -> Result<ClusterSpec, FileError> {
     spec::stored_from_toml(&text).map_err(|error| error.in_file(path.display(), &text))
 }
 
-/// Reads the text of a specification.
 pub fn read_cluster_text(path: &Path) -> Result<String, FileError> {
     read_text(path, spec::SPEC_TEXT_BYTES_MAX)
 }

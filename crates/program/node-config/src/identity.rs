@@ -186,7 +186,6 @@ fn first_certificate(path: &Path, pem: &[u8]) -> Result<CertificateDer<'static>,
     })
 }
 
-/// The URI names of a certificate.
 pub fn uri_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     use x509_parser::extensions::GeneralName;
     use x509_parser::prelude::{FromDer, X509Certificate};

@@ -16,7 +16,6 @@ pub fn write(note: &RecoveryNote, data: &Path) -> io::Result<()> {
     checksum_file::write(data, FILE, &serde_json::to_string(note)?)
 }
 
-/// Reads the note, if there is one.
 pub fn read(data: &Path) -> Result<Option<RecoveryNote>, ChecksumFileError> {
     let Some(json) = checksum_file::read(data, FILE)? else {
         return Ok(None);

@@ -13,7 +13,6 @@ use twinsite_model::{ClusterSpec, NodeId};
 /// File in the data directory.
 const FILE: &str = "redis-endpoint";
 
-/// Source of the primary's address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PrimarySource {
@@ -32,7 +31,6 @@ pub enum PrimarySource {
 /// The part of the specification that an endpoint needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointSettings {
-    /// Source of the primary's address.
     pub source: PrimarySource,
     /// Time that a command may wait for a primary.
     pub patience: Duration,

@@ -25,7 +25,6 @@ use twinsite_node_config::telemetry::{self, LogFormat};
 use twinsite_node_config::{config, service_manager};
 use twinsite_scheduling::raise_thread_priority;
 
-/// Timeout for a ping to one node.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval of the pings that keep connections open, so that a release needs no handshake.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,8 +34,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// Runs the guardian until it receives a termination signal.
 ///
-/// `twinsite_guardian::run` watches each node process that connects. This function adds the
-/// connections to the cluster, over which the releases are sent.
+/// This function adds the connections to the cluster, over which the releases are sent.
 pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
     let credentials = live_credentials::load(&loaded)?;

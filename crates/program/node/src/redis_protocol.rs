@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use twinsite_cluster_tasks::RedisRouteUpdate;
-use twinsite_model::{BootTime, Token};
+use twinsite_model::{BootTime, PrimaryToken};
 use twinsite_redis_endpoint::RedisEndpointStats;
 
 /// Interval at which the endpoint reports its counters.
@@ -49,13 +49,13 @@ pub(crate) struct RedisEndpointMessage {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct WireToken(u64, u64);
 
-impl From<Token> for WireToken {
-    fn from(token: Token) -> Self {
+impl From<PrimaryToken> for WireToken {
+    fn from(token: PrimaryToken) -> Self {
         Self(token.generation.0, token.epoch.0)
     }
 }
 
-impl From<WireToken> for Token {
+impl From<WireToken> for PrimaryToken {
     fn from(WireToken(generation, epoch): WireToken) -> Self {
         Self::new(generation, epoch)
     }
@@ -84,7 +84,7 @@ impl From<RedisRouteMessage> for RedisRouteUpdate {
     fn from(message: RedisRouteMessage) -> Self {
         match message {
             RedisRouteMessage::Stop { upto } => Self::Stop {
-                upto: upto.map(Token::from),
+                upto: upto.map(PrimaryToken::from),
             },
             RedisRouteMessage::Use {
                 server,

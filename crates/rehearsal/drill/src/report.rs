@@ -101,7 +101,6 @@ pub struct DrillReport {
     /// Each count limit with the highest value of all runs.
     #[serde(default)]
     pub counts: Vec<CountReport>,
-    /// Each run.
     pub runs: Vec<RunReport>,
     /// The audit over all runs.
     pub audit: Audit,
@@ -343,7 +342,6 @@ pub struct HostProbeReport {
     pub probed_every_us: u64,
     /// The longest interval between probes. Shorter events may have been missed.
     pub probes_apart_max_ms: u64,
-    /// Each host.
     pub hosts: Vec<HostReport>,
 }
 

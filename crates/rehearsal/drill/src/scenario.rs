@@ -141,7 +141,6 @@ impl Default for Topology {
 }
 
 impl Topology {
-    /// The shape of the cluster.
     pub fn shape(&self) -> ClusterShape {
         ClusterShape {
             edge_nodes: 0,
@@ -452,7 +451,6 @@ impl Scenario {
         self.steps.iter().map(Spanned::get_ref)
     }
 
-    /// Returns the limits for this network mode.
     pub fn limits_on(&self, ground: NetworkMode) -> Limits {
         match ground {
             NetworkMode::Loopback => self.limits.clone(),

@@ -112,7 +112,6 @@ impl LabNetwork {
         format!("ip netns exec {}", self.clients())
     }
 
-    /// Returns the name of the lab's cluster.
     pub fn cluster(&self) -> &ClusterName {
         &self.layout.cluster
     }

@@ -26,18 +26,15 @@ use twinsite_provider_simulator::SimulatedProvider as Api;
 
 /// The port of the consensus between nodes.
 pub const PEER_PORT: u16 = 7100;
-/// The port of the public API.
 pub const API_PORT: u16 = 7101;
 pub const METRICS_PORT: u16 = 7102;
 /// The port on which nodes and the floating address serve HTTP.
 pub const HTTP_PORT: u16 = 8080;
 /// The HTTPS port, if TLS is enabled.
 pub const HTTPS_PORT: u16 = 8443;
-/// The port of the meeting instances.
 pub const MEETING_PORT: u16 = 3443;
 /// The port of Redis, and of its endpoints.
 pub const REDIS_PORT: u16 = 6379;
-/// The port of a Redis that the cluster manages.
 pub const MANAGED_REDIS_PORT: u16 = 6380;
 
 /// The address blocks that a cluster can claim.
@@ -228,12 +225,10 @@ impl Layout {
         }
     }
 
-    /// The node with this name.
     pub fn node(&self, name: &NodeName) -> Option<&NodeLayout> {
         self.nodes.iter().find(|node| node.name == *name)
     }
 
-    /// The nodes of a site.
     pub fn nodes_at<'a>(&'a self, site: &'a SiteName) -> impl Iterator<Item = &'a NodeLayout> {
         self.nodes.iter().filter(move |node| node.site == *site)
     }
@@ -264,7 +259,6 @@ impl Layout {
         Some(self.own_http(self.node(self.entrance_node.as_ref()?)?))
     }
 
-    /// Returns the address of a node's API.
     pub fn api(&self, node: &NodeLayout) -> SocketAddr {
         SocketAddr::new(node.ip, API_PORT)
     }
@@ -456,7 +450,6 @@ impl Layout {
     }
 }
 
-/// Formats an address as a host prefix for `ip`.
 pub(crate) fn host_prefix(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
 }

@@ -17,7 +17,6 @@ use twinsite_provider_simulator::{
     SimulatorStartError,
 };
 
-/// An error of the simulated provider.
 #[derive(Debug, thiserror::Error)]
 pub enum LabProviderError {
     /// The provider cannot be started.
@@ -42,7 +41,6 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// The folder of the provider's files.
     pub(crate) const FOLDER: &'static str = "provider";
 }
 
@@ -176,7 +174,6 @@ impl LabProvider {
         }
     }
 
-    /// Injects a fault.
     pub fn inject(&self, fault: &ProviderFaultSpec) -> Result<(), LabProviderError> {
         self.simulator
             .fault(fault.0.clone())

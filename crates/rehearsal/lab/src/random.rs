@@ -44,7 +44,6 @@ pub struct RandomDrillOptions {
     pub own_redis: bool,
 }
 
-/// A generated random drill.
 #[derive(Debug, Clone)]
 pub struct RandomDrill {
     /// The scenario's text.

@@ -94,7 +94,6 @@ fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// Executes a control request.
 pub(crate) fn execute(request: SimulatorRequest, shared: &SimulatorContext) -> SimulatorResponse {
     let outcome = match request {
         SimulatorRequest::View => return SimulatorResponse::View(Box::new(view(shared))),

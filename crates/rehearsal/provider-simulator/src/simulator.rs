@@ -204,7 +204,6 @@ impl Simulator {
         introduction(self, directory)
     }
 
-    /// Returns the simulated provider.
     pub fn provider(&self) -> SimulatedProvider {
         self.shared.provider
     }

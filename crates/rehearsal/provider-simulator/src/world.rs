@@ -67,7 +67,6 @@ impl Status {
     }
 }
 
-/// The predetermined outcome of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TaskOutcome {
     Routed,
@@ -143,7 +142,6 @@ impl RouteOrder {
     }
 }
 
-/// The engine's next action.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum EngineAction {
     /// Apply this order, then report the result with [`ProviderState::routed`].

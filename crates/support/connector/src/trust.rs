@@ -128,7 +128,6 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
     }
 }
 
-/// Returns a verifier that accepts any certificate.
 pub fn accept_any_certificate(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     Arc::new(AcceptAnyCertificate(provider))
 }

@@ -69,7 +69,6 @@ impl WebhookFormat {
         }
     }
 
-    /// Returns the body for a message.
     pub(crate) fn body(self, message: &Message) -> Value {
         let (title, details) = match self {
             Self::Json => (message.title.clone(), message.text.clone()),

@@ -28,7 +28,6 @@ const DAY: Duration = Duration::from_hours(24);
 #[error("cannot create a certificate: {0}")]
 pub struct IssuanceError(#[from] rcgen::Error);
 
-/// The certificate authority of one cluster.
 pub struct CertificateAuthority {
     cluster: ClusterName,
     pem: String,

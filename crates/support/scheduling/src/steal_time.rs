@@ -24,7 +24,6 @@ struct Reading {
     stolen: Vec<Duration>,
 }
 
-/// The history of steal time.
 #[derive(Debug, Default)]
 pub(crate) struct StealHistory(Mutex<VecDeque<Reading>>);
 

@@ -82,7 +82,6 @@ pub(crate) enum ClientProtocol {
     Http2,
 }
 
-/// All cases.
 pub(crate) const CASES: [Case; 19] = [
     Case {
         name: "small",

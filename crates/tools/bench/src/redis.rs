@@ -36,7 +36,6 @@ const SHARE: [&str; 6] = [
     "--sched-period",
     "1000000",
 ];
-/// The size of a session, in bytes.
 const SESSION_BYTES: u32 = 400;
 /// Number of sessions.
 const KEYS: u32 = 10_000;
@@ -86,7 +85,6 @@ impl Comparison {
     }
 }
 
-/// An access path to the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum AccessPath {

@@ -23,7 +23,6 @@ use twinsite_node_config::identity::server_name;
 
 /// Timeout for any expected effect.
 pub(crate) const EFFECT_TIMEOUT: Duration = Duration::from_secs(90);
-/// Timeout of one request.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running cluster with the timings `wan` and its own Redis.

@@ -16,7 +16,6 @@ use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::{sleep, timeout};
 
 const DNS_PORT: u16 = 53;
-/// Timeout of one query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of queries without a response after which a server counts as unreachable.
 const QUERIES_MAX: usize = 2;

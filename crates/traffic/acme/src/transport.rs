@@ -15,7 +15,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use twinsite_connector::{Connector, client_config, fetch, start_tls};
 use twinsite_model::WallTime;
 
-/// Timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response body, in bytes.
 const BODY_BYTES_MAX: usize = 1 << 20;

@@ -2,14 +2,14 @@
 
 use crate::decide::Announcement;
 use std::net::IpAddr;
-use twinsite_model::{DisabledRule, Token};
+use twinsite_model::{DisabledRule, SessionToken};
 
 /// The announcement stored for an instance. A field that cannot be parsed is `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoredAnnouncement {
     pub address: Option<IpAddr>,
-    /// The token stored beside the address.
-    pub token: Option<Token>,
+    /// The session token stored beside the address.
+    pub token: Option<SessionToken>,
 }
 
 /// Fields to write, token first. After a crash between the writes, the next pass writes the
@@ -22,14 +22,14 @@ pub struct AnnouncementDiff {
     pub address: bool,
 }
 
-/// The stored announcement has a newer token.
+/// The stored announcement has a newer session token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the file was written with token {written}, which is newer than {given}")]
 pub struct StaleToken {
     /// The stored token.
-    pub written: Token,
+    pub written: SessionToken,
     /// The rejected token.
-    pub given: Token,
+    pub given: SessionToken,
 }
 
 /// Returns the fields of the stored announcement that differ from the wanted one.
@@ -61,11 +61,11 @@ mod tests {
         let address = |last| IpAddr::from([192, 0, 2, last]);
         let wanted = Announcement {
             address: address(1),
-            token: Token::new(1, 5),
+            token: SessionToken::new(1, 5),
         };
         let of = |address, token| compare(StoredAnnouncement { address, token }, &wanted);
-        let older = Token::new(1, 4);
-        let newer = Token::new(2, 1);
+        let older = SessionToken::new(1, 4);
+        let newer = SessionToken::new(2, 1);
         assert_eq!(
             of(None, None),
             Ok(AnnouncementDiff {

@@ -1,7 +1,7 @@
 //! Chooses the address that a site's meeting instances should announce.
 
 use std::net::IpAddr;
-use twinsite_model::Token;
+use twinsite_model::SessionToken;
 use twinsite_model::spec::AnnounceMode;
 
 /// Where a floating IP was observed to be.
@@ -31,7 +31,7 @@ pub struct Announcement {
     /// Version of the cluster state behind this decision. It grows with every owner change of any
     /// floating IP, because the tokens of two addresses are not comparable. An announcement with an
     /// older token never replaces this one.
-    pub token: Token,
+    pub token: SessionToken,
 }
 
 /// Returns the address to announce. `None` if the observations allow no decision, so the current

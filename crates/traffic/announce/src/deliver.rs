@@ -231,12 +231,12 @@ fn replace(path: &Path, text: &str) -> Result<(), AnnounceError> {
 mod tests {
     use super::*;
     use std::net::IpAddr;
-    use twinsite_model::Token;
+    use twinsite_model::SessionToken;
 
     fn announcement(last: u8, epoch: u64) -> Announcement {
         Announcement {
             address: IpAddr::from([192, 0, 2, last]),
-            token: Token::new(1, epoch),
+            token: SessionToken::new(1, epoch),
         }
     }
 
@@ -349,7 +349,10 @@ mod tests {
             }
 
             let token = fs::read_to_string(token_path(&path)).unwrap();
-            assert_eq!(token.trim().parse(), Ok(Token::new(1, round * 8 + 8)));
+            assert_eq!(
+                token.trim().parse(),
+                Ok(SessionToken::new(1, round * 8 + 8))
+            );
             assert_eq!(
                 fs::read_to_string(&path).unwrap(),
                 "192.0.2.7\n",

@@ -95,7 +95,6 @@ impl AnnounceEndpoint {
         self.published.borrow().get(upstream).cloned().flatten()
     }
 
-    /// Subscribes to the instances' reports.
     pub fn reports(&self) -> watch::Receiver<BTreeMap<UpstreamName, InstanceReport>> {
         self.reports.subscribe()
     }

@@ -59,7 +59,6 @@ pub(crate) enum LocalCommand {
     Select,
 }
 
-/// A command that controls a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TransactionCommand {
     Discard,

@@ -11,7 +11,6 @@ pub struct RedisEndpointStats {
     pub clients: u64,
     /// Commands currently waiting for a reply.
     pub waiting: u64,
-    /// Bytes of the waiting commands.
     pub waiting_bytes: u64,
     /// Milliseconds since a server was last available; 0 while one is.
     pub away_ms: u64,

@@ -12,9 +12,7 @@ pub enum RedisEndpointListener {
     Unix(UnixListener),
 }
 
-/// Read half of a client connection.
 pub(crate) type ClientReadHalf = Either<tcp::OwnedReadHalf, unix::OwnedReadHalf>;
-/// Write half of a client connection.
 pub(crate) type ClientWriteHalf = Either<tcp::OwnedWriteHalf, unix::OwnedWriteHalf>;
 
 impl RedisEndpointListener {

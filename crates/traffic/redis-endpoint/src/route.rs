@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::{BootTime, Token};
+use twinsite_model::{BootTime, PrimaryToken};
 use twinsite_rooms::RedisServer;
 
 /// Sending stops this long before a permit expires, so that the last replies arrive in time.
@@ -31,8 +31,7 @@ pub enum Route {
 /// stays safe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permit {
-    /// Token of the committed choice of primary.
-    pub token: Token,
+    pub token: PrimaryToken,
     /// Expiry time, on this machine's clock.
     pub until: BootTime,
 }
@@ -104,7 +103,7 @@ impl Route {
         };
 
         let last = former_permit.token;
-        let is_next = permit.token == Token::new(last.generation.0, last.epoch.0 + 1);
+        let is_next = permit.token == PrimaryToken::new(last.generation.0, last.epoch.0 + 1);
         is_next && server.to_string() == former_server.to_string()
     }
 }
@@ -210,7 +209,7 @@ mod tests {
     fn to(host: &str, epoch: u64, until: u64) -> Route {
         let server = RedisServer::new(&format!("redis://{host}"), None).unwrap();
         let permit = Permit {
-            token: Token::new(1, epoch),
+            token: PrimaryToken::new(1, epoch),
             until: at(until),
         };
         Route::To {

@@ -30,7 +30,6 @@ use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason, reset_on_close};
 /// Initial and maximum pause between connection attempts.
 pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(5);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// Polling interval for timeouts.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without a server before stale replies are served. A planned change of primary takes less.
 const STALE_AFTER: Duration = Duration::from_secs(2);

@@ -24,7 +24,6 @@ struct CacheSegment {
     bytes: usize,
 }
 
-/// The effect of a command on the cache.
 enum CacheEffect<'a> {
     Read(&'a [u8]),
     Written(&'a [u8], &'a [u8]),

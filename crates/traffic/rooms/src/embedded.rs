@@ -23,7 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_model::{
-    ApplyResult, Command, Effect, Refusal, Revision, RoomKey, State, Token, UpstreamName, WallTime,
+    ApplyResult, Command, Effect, Refusal, Revision, RoomKey, SessionToken, State, UpstreamName,
+    WallTime,
 };
 
 /// Maximum number of pins that one [`PinStore::keep`] writes, each as its own command. The rest
@@ -87,7 +88,7 @@ impl<P: Proposer> EmbeddedStore<P> {
         room: RoomKey,
         upstream: UpstreamName,
         replace: Option<UpstreamName>,
-        token: Token,
+        token: SessionToken,
     ) -> Result<Placement, StoreError> {
         let applied = self
             .propose(Command::PinRoom {
@@ -126,7 +127,7 @@ impl<P: Proposer> EmbeddedStore<P> {
         &self,
         state: &State,
         rooms: &[RoomKey],
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> Result<(), StoreError> {
         let aged = |room: &&RoomKey| {
@@ -169,7 +170,7 @@ impl<P: Proposer> PinStore for EmbeddedStore<P> {
     fn keep(
         &self,
         pins: Vec<PinUpdate>,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>> {
         Box::pin(async move {
@@ -229,12 +230,12 @@ impl<P: Proposer> PinStore for EmbeddedStore<P> {
     }
 
     /// A no-op: the state itself holds the newest token and rejects older ones.
-    fn assert_token(&self, _token: Token) {}
+    fn assert_token(&self, _token: SessionToken) {}
 
     fn put_connections(
         &self,
         _counts: NodeConnections,
-        _token: Token,
+        _token: SessionToken,
         _ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async { Ok(()) })
@@ -243,7 +244,7 @@ impl<P: Proposer> PinStore for EmbeddedStore<P> {
     fn put_drains(
         &self,
         _drains: BTreeMap<UpstreamName, WallTime>,
-        _token: Token,
+        _token: SessionToken,
         _ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async { Ok(()) })

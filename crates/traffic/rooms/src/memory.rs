@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
-use twinsite_model::{RoomKey, Token, UpstreamName};
+use twinsite_model::{RoomKey, SessionToken, UpstreamName};
 
 /// Number of shards. Cores look up rooms concurrently, and this many locks keep contention low.
 const SHARDS: usize = 16;
@@ -294,7 +294,7 @@ impl PinTable {
         room: RoomKey,
         proposal: UpstreamName,
         replace: Option<&UpstreamName>,
-        token: Token,
+        token: SessionToken,
     ) -> (RoomPin, bool) {
         let mut decided = true;
         let fresh = RoomPin {
@@ -320,7 +320,12 @@ impl PinTable {
 
     /// Records a live tunnel of the room to this upstream. Returns whether the tunnel contradicts
     /// the pin; the proxy is then notified of the room's upstream again.
-    pub(crate) fn touch_live(&self, room: RoomKey, upstream: &UpstreamName, token: Token) -> bool {
+    pub(crate) fn touch_live(
+        &self,
+        room: RoomKey,
+        upstream: &UpstreamName,
+        token: SessionToken,
+    ) -> bool {
         let (pin, _) = self.decide(room, upstream.clone(), None, token);
         let stray = pin.upstream != *upstream;
         if stray {

@@ -2,7 +2,7 @@
 
 use crate::memory::TableLimits;
 use std::time::Duration;
-use twinsite_model::{NodeId, Token};
+use twinsite_model::{NodeId, SessionToken};
 
 /// Whether this node knows that a quorum exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -18,7 +18,7 @@ pub enum Quorum {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClusterView {
     /// [`twinsite_model::State::session_token`] of the newest state that this node has applied.
-    pub token: Token,
+    pub token: SessionToken,
     /// Whether a quorum is known.
     pub quorum: Quorum,
 }

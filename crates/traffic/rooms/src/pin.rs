@@ -4,7 +4,7 @@ use crate::runtime::RuntimeInstant;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use twinsite_model::{NodeId, RoomKey, Token, UpstreamName};
+use twinsite_model::{NodeId, RoomKey, SessionToken, UpstreamName};
 
 /// Maximum number of pins in one gossip message or one store write.
 pub const PIN_BATCH_MAX: usize = 512;
@@ -28,7 +28,7 @@ pub struct RoomPin {
     /// without a store.
     pub version: u64,
     /// The session token under which it was written.
-    pub token: Token,
+    pub token: SessionToken,
 }
 
 impl RoomPin {
@@ -71,7 +71,7 @@ impl FromStr for RoomPin {
 
 /// Formats a token so that text order equals token order. Scripts compare the text, because a Lua
 /// number would lose digits.
-pub(crate) fn sortable(token: Token) -> String {
+pub(crate) fn sortable(token: SessionToken) -> String {
     format!("{:020}.{:020}", token.generation.0, token.epoch.0)
 }
 
@@ -133,7 +133,7 @@ mod tests {
         RoomPin {
             upstream: UpstreamName::new(upstream).unwrap(),
             version,
-            token: Token::new(1, epoch),
+            token: SessionToken::new(1, epoch),
         }
     }
 
@@ -166,11 +166,11 @@ mod tests {
     #[test]
     fn text_of_tokens_sorts_as_tokens_do() {
         let tokens = [
-            Token::new(1, 9),
-            Token::new(1, 10),
-            Token::new(1, u64::MAX),
-            Token::new(2, 0),
-            Token::new(10, 0),
+            SessionToken::new(1, 9),
+            SessionToken::new(1, 10),
+            SessionToken::new(1, u64::MAX),
+            SessionToken::new(2, 0),
+            SessionToken::new(10, 0),
         ];
         for pair in tokens.windows(2) {
             assert!(sortable(pair[0]) < sortable(pair[1]));
@@ -182,7 +182,7 @@ mod tests {
 
         /// Redis may contain arbitrary data. Parsing either fails or gives a pin that round-trips.
         #[test]
-        fn fuzz_pin(bytes in twinsite_fuzz::mutated(vec![b"7 1.9 gra-meet-1".to_vec(), format!("3 {} a", sortable(Token::new(2, 5))).into()])) {
+        fn fuzz_pin(bytes in twinsite_fuzz::mutated(vec![b"7 1.9 gra-meet-1".to_vec(), format!("3 {} a", sortable(SessionToken::new(2, 5))).into()])) {
             if let Ok(pin) = String::from_utf8_lossy(&bytes).parse::<RoomPin>() {
                 proptest::prop_assert_eq!(pin.to_string().parse(), Ok(pin));
             }

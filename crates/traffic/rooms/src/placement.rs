@@ -10,7 +10,7 @@ use crate::shared::Inner;
 use crate::store::{PlaceRequest, Placement};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::{DisabledRule, Token, UpstreamName};
+use twinsite_model::{DisabledRule, SessionToken, UpstreamName};
 
 /// Total placement timeout, as a multiple of the store timeout. The extra time is for asking the
 /// peers when the store does not respond. Placing a room that they know elsewhere would split it
@@ -319,7 +319,7 @@ impl Inner {
         Ok(placed(pin, PlacementSource::Proposal))
     }
 
-    async fn token_reaches(&self, seen: Token, until: RuntimeInstant) -> bool {
+    async fn token_reaches(&self, seen: SessionToken, until: RuntimeInstant) -> bool {
         let mut view = self.view.clone();
         matches!(
             self.timeout_at(until, view.wait_for(|view| view.token >= seen))

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
-use twinsite_model::{ClusterName, NodeId, RoomKey, Token, UpstreamName, WallTime};
+use twinsite_model::{ClusterName, NodeId, RoomKey, SessionToken, UpstreamName, WallTime};
 
 /// Approximate number of accepted writes that the audit stream keeps.
 const AUDIT_ENTRIES: u64 = 100_000;
@@ -104,7 +104,7 @@ impl RedisStore {
     }
 
     /// Adds the arguments that every writing script takes first.
-    fn begin(&self, call: &mut ScriptInvocation<'_>, token: Token) {
+    fn begin(&self, call: &mut ScriptInvocation<'_>, token: SessionToken) {
         let node = self.link.config.node.0;
         call.arg(sortable(token))
             .arg(self.link.not_after())
@@ -147,7 +147,7 @@ impl RedisStore {
         key: &str,
         kind: &str,
         entries: Vec<(String, String)>,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> Result<(), StoreError> {
         let mut call = self.link.scripts.replace.prepare_invoke();
@@ -221,7 +221,7 @@ impl PinStore for RedisStore {
     fn keep(
         &self,
         pins: Vec<PinUpdate>,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>> {
         Box::pin(async move {
@@ -293,14 +293,14 @@ impl PinStore for RedisStore {
         })
     }
 
-    fn assert_token(&self, token: Token) {
+    fn assert_token(&self, token: SessionToken) {
         self.link.assert_token(token);
     }
 
     fn put_connections(
         &self,
         counts: NodeConnections,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
@@ -328,7 +328,7 @@ impl PinStore for RedisStore {
     fn put_drains(
         &self,
         drains: BTreeMap<UpstreamName, WallTime>,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {

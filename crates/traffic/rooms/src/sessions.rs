@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
-use twinsite_model::{NodeId, RoomKey, Token, UpstreamName, WallTime};
+use twinsite_model::{NodeId, RoomKey, SessionToken, UpstreamName, WallTime};
 
 /// Maximum number of pins queued for gossip. The overflow is gossiped at the next refresh interval.
 const NEWS_MAX: usize = 8_192;
@@ -151,10 +151,10 @@ impl Sessions {
         self.inner.table.upstream_lost(upstream);
     }
 
-    /// Raises this node's write token and asserts it in the store as soon as the store is
+    /// Raises this node's session token and asserts it in the store as soon as the store is
     /// reachable. Never waits. An increase of [`ClusterView::token`] has the same effect
     /// automatically.
-    pub fn assert_token(&self, token: Token) {
+    pub fn assert_token(&self, token: SessionToken) {
         {
             let mut asserted = self.inner.asserted.lock();
             *asserted = token.max(*asserted);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
-use twinsite_model::{NodeId, Token, UpstreamName, WallTime};
+use twinsite_model::{NodeId, SessionToken, UpstreamName, WallTime};
 
 type Decision = Option<Result<PlacementResult, PlacementError>>;
 
@@ -35,7 +35,7 @@ pub(crate) struct Inner {
     pub kept_since: Mutex<RuntimeInstant>,
     pub own_connections: Mutex<NodeConnections>,
     pub drains: Mutex<BTreeMap<UpstreamName, WallTime>>,
-    pub(crate) asserted: Mutex<Token>,
+    pub(crate) asserted: Mutex<SessionToken>,
     pub(crate) heard: Mutex<BTreeMap<NodeId, PeerConnectionCounts>>,
     pub(crate) status: watch::Receiver<StoreStatus>,
     pub(crate) incarnations: Option<watch::Receiver<u64>>,
@@ -44,7 +44,7 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    pub(crate) fn token(&self) -> Token {
+    pub(crate) fn token(&self) -> SessionToken {
         self.view.borrow().token.max(*self.asserted.lock())
     }
 

@@ -5,9 +5,8 @@ use crate::runtime::BoxFuture;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_model::{RoomKey, Token, UpstreamName, WallTime};
+use twinsite_model::{RoomKey, SessionToken, UpstreamName, WallTime};
 
-/// A request to place a room.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlaceRequest {
     pub room: RoomKey,
@@ -16,7 +15,7 @@ pub struct PlaceRequest {
     /// The failed upstream that may be overwritten. Any other placement is kept.
     pub replace: Option<UpstreamName>,
     /// The node's session token.
-    pub token: Token,
+    pub token: SessionToken,
     /// Minimum TTL of the pin from now. An existing longer TTL is never shortened.
     pub ttl: Duration,
     /// Whether all peers were asked and none knew the room. A young (recently emptied) store places
@@ -37,8 +36,8 @@ pub enum Placement {
     AskPeersFirst,
     /// The node missed a change of owner. The write was rejected.
     Stale {
-        /// The newest token that the store has seen.
-        seen: Token,
+        /// The newest session token that the store has seen.
+        seen: SessionToken,
         /// The room's pin in the store. Reading needs no token.
         known: Option<RoomPin>,
     },
@@ -66,8 +65,8 @@ pub enum StoreError {
     /// The node missed a change of owner. The write was rejected.
     #[error("the writer's token is older than {seen}, which the session store has seen")]
     Stale {
-        /// The newest token that the store has seen.
-        seen: Token,
+        /// The newest session token that the store has seen.
+        seen: SessionToken,
     },
     /// The command arrived after its deadline because the store or the network stalled. The write
     /// was rejected.
@@ -163,8 +162,8 @@ impl StoreStatus {
     }
 }
 
-/// Durable storage of pins. A write is rejected if its token is older than the newest that the
-/// store has seen. Otherwise the write raises the stored token.
+/// Durable storage of pins. A write is rejected if its session token is older than the newest that
+/// the store has seen. Otherwise the write raises the stored token.
 pub trait PinStore: Send + Sync + 'static {
     /// Places a room if it is unplaced, or is on exactly the upstream being replaced.
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>>;
@@ -188,7 +187,7 @@ pub trait PinStore: Send + Sync + 'static {
     fn keep(
         &self,
         pins: Vec<PinUpdate>,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>>;
 
@@ -196,13 +195,13 @@ pub trait PinStore: Send + Sync + 'static {
     fn load(&self, from: LoadCursor) -> BoxFuture<'_, Result<PinPage, StoreError>>;
 
     /// Raises the store's token as soon as the store is reachable. Never waits.
-    fn assert_token(&self, token: Token);
+    fn assert_token(&self, token: SessionToken);
 
     /// Replaces this node's connection counts.
     fn put_connections(
         &self,
         counts: NodeConnections,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
@@ -210,7 +209,7 @@ pub trait PinStore: Send + Sync + 'static {
     fn put_drains(
         &self,
         drains: BTreeMap<UpstreamName, WallTime>,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 

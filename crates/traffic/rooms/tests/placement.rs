@@ -15,14 +15,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use twinsite_model::{NodeId, RoomKey, Token, WallTime};
+use twinsite_model::{NodeId, RoomKey, SessionToken, WallTime};
 use twinsite_rooms::{
     BoxFuture, ClusterView, Gossip, PeerGossip, PeersAnswer, PinEvent, PinUpdate, PlacementError,
     PlacementSource, Quorum, Runtime, RuntimeInstant, Sessions, SessionsOptions,
 };
 use twinsite_test_support::until;
 
-const TOKEN: Token = Token::new(1, 1);
+const TOKEN: SessionToken = SessionToken::new(1, 1);
 
 struct Fixture {
     store: Arc<ScriptedStore>,

@@ -269,7 +269,6 @@ pub(super) struct HostAddress {
     pub(super) interface: u32,
 }
 
-/// Lists the addresses of a family.
 pub(super) fn list_addresses(
     socket: &mut NetlinkSocket,
     family: AddressFamily,

@@ -54,7 +54,6 @@ const NFTA_LOG_GROUP: u16 = 1;
 const BINDING_REQUEST: [u8; 2] = [0, 1];
 const MAGIC_COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
 
-/// The hook of a base chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChainHook {
     pub(super) kind: &'static str,
@@ -278,7 +277,6 @@ pub(super) fn ice_checks(address: IpAddr) -> [Rule; 2] {
     })
 }
 
-/// The rule that forwards to one instance.
 pub(super) fn to_instance(MediaRoute { ports, to }: MediaRoute) -> Rule {
     let Family {
         version, instances, ..

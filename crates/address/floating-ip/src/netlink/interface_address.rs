@@ -69,7 +69,6 @@ impl InterfaceAddress {
         self.address.remove()
     }
 
-    /// Adds the address under this lease.
     pub(super) fn add_under_lease(&mut self, lease: Lease) -> io::Result<()> {
         self.lease = Some(lease);
         self.refresh().map(drop)

@@ -145,7 +145,6 @@ impl HolderProcess {
             .collect()
     }
 
-    /// Returns the conflicting host, if any.
     pub(crate) fn conflicting_host(&mut self) -> String {
         writeln!(self.orders.as_mut().unwrap(), "conflict").unwrap();
         self.answer()

@@ -21,7 +21,6 @@ use tokio::time::Instant;
 use twinsite_connector::TlsSetupError;
 use twinsite_model::BootTime;
 
-/// Timeout of one read.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout of a move. Robot responds when the address is routed, usually after 40 to 60 seconds.
 const MOVE_TIMEOUT: Duration = Duration::from_mins(3);
@@ -103,7 +102,6 @@ impl CallError {
     }
 }
 
-/// Remedy for a rejected login.
 const LOGIN_REMEDY: &str = "write the password of the web service user to its file; \
     if it is correct, Hetzner has blocked this host for 10 minutes: then restart the node";
 

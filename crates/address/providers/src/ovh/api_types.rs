@@ -98,7 +98,6 @@ impl MoveDestinations {
     }
 }
 
-/// The body of an error response.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct ErrorBody {

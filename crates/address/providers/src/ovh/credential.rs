@@ -27,9 +27,8 @@ struct Rule {
     path: String,
 }
 
-/// Returns a message for each problem that keeps the key from moving an address, now or soon.
-/// `moves` is the path of the move call, such as `/ip/198.51.100.7%2F32/move`. `now` is in seconds
-/// since 1970. An expiry time that cannot be parsed is not reported.
+/// Returns a message for each problem that keeps the key from moving an address, now or soon. `now`
+/// is in seconds since 1970. An expiry time that cannot be parsed is not reported.
 pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<String> {
     let mut findings = Vec::new();
     if let Some(status) = credential

@@ -463,7 +463,6 @@ impl Client {
         call!(self, MembershipServiceClient, retire_node, request).await
     }
 
-    /// Transfers leadership to another node.
     pub async fn transfer_leadership(&self, node: NodeId) -> Result<(), ApiError> {
         let request = v1::TransferLeadershipRequest {
             node: node.0,

@@ -51,7 +51,6 @@ mirror! {
     }
 }
 mirror! {
-    /// Converts the reason for a move.
     reason_to_pb, reason, Reason, MoveReason,
     {
         NoOwner = NoOwner,
@@ -83,7 +82,6 @@ mirror! {
     }
 }
 mirror! {
-    /// Converts the trigger of a move.
     way_to_pb, way, MoveTrigger, MoveWay,
     {
         Planned = Planned,
@@ -93,11 +91,9 @@ mirror! {
     }
 }
 mirror! {
-    /// Converts the result of a step.
     result_to_pb, result, StepResult, StepResult, { Done = Done, Skipped = Skipped, TimedOut = TimedOut }
 }
 mirror! {
-    /// Converts the outcome of a provider call.
     provider_call_outcome_to_pb, provider_call_outcome, ProviderCallOutcome, ErrandEnd,
     {
         Accepted = Accepted,
@@ -108,7 +104,6 @@ mirror! {
     }
 }
 mirror! {
-    /// Converts the outcome of a drill.
     drill_outcome_to_pb, drill_outcome, DrillOutcome, DrillOutcome,
     {
         Passed = Passed,

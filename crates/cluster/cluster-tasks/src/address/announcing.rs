@@ -23,8 +23,8 @@ use twinsite_consensus::Consensus;
 use twinsite_controller::{OutsideView, RoutingView};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    ClusterSpec, DisabledRule, FloatingIpName, NodeId, SiteName, State, Step, StepResult, Token,
-    UpstreamName,
+    ClusterSpec, DisabledRule, FloatingIpName, NodeId, SessionToken, SiteName, State, Step,
+    StepResult, Token, UpstreamName,
 };
 
 /// Interval between comparisons of the announced and the desired address when no event triggers
@@ -65,10 +65,9 @@ pub(crate) struct AnnouncementTask<M: NodeRuntime, I: InstanceClient> {
     pub instances: I,
     /// External probes of the addresses.
     pub outside: watch::Receiver<ExternalProbeResults>,
-    /// The token of the last announcement. Unlike an owner's token, it counts the moves of all
-    /// addresses. This node reports the token to the leader, to show which moves the choice of
-    /// address has taken into account.
-    pub announced_token: Arc<Mutex<Token>>,
+    /// The session token of the last announcement. This node reports it to the leader, to show
+    /// which moves the choice of address has taken into account.
+    pub announced_token: Arc<Mutex<SessionToken>>,
     /// Notified when a change may affect the announcement.
     pub again: Arc<Notify>,
 }
@@ -120,8 +119,8 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
     }
 
     /// Records and logs the result of a delivery. `failures` holds the current error of each
-    /// instance, so that an error is logged only once. The token describes this node's choice of
-    /// address, so it is stored even if an instance has failed.
+    /// instance, so that an error is logged only once. The session token describes this node's
+    /// choice of address, so it is stored even if an instance has failed.
     fn record_delivery(
         &self,
         wanted: &Announcement,
@@ -129,8 +128,8 @@ impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
         failures: &mut BTreeMap<UpstreamName, String>,
     ) {
         let previous_token = std::mem::replace(&mut *self.announced_token.lock(), wanted.token);
-        // A new token counts as a change even without a write, because another node of this site
-        // may have delivered the announcement first.
+        // A new session token counts as a change even without a write, because another node of this
+        // site may have delivered the announcement first.
         let mut changed = previous_token != wanted.token;
         for outcome in outcomes {
             match &outcome.result {

@@ -205,7 +205,6 @@ impl Connections {
         Ok(theirs.copy.apply(call.piece)?)
     }
 
-    /// Records changes to local connections.
     fn record(&self, changed: ChangedConnections, now: BootTime) {
         let mut known = self.lock();
         let own = known

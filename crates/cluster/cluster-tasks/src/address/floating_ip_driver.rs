@@ -78,7 +78,6 @@ pub struct FloatingIpDeps {
 pub struct FloatingIpHandles(Arc<Mutex<BTreeMap<FloatingIpName, Arc<FloatingIpHandle>>>>);
 
 impl FloatingIpHandles {
-    /// Locks and returns the current map.
     pub fn lock(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, Arc<FloatingIpHandle>>> {
         self.0.lock()
     }

@@ -47,8 +47,7 @@ fn last_reports_time<M: NodeRuntime, P: PeerRpc>(context: &NodeContext<M, P>) ->
 }
 
 /// Shuts down in order: the leadership, the floating IPs, the connections, the primary Redis, and
-/// the consensus. Awaiting `stop_reconciler` releases the addresses. `traffic` is `None` on a
-/// witness.
+/// the consensus. Awaiting `stop_reconciler` releases the addresses.
 pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
     context: &NodeContext<M, P>,
     traffic: Option<&ClientTraffic>,

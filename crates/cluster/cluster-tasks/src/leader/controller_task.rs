@@ -44,7 +44,6 @@ enum Message {
     View(Box<dyn FnOnce(&Controller) + Send>),
 }
 
-/// Handle to the controller task.
 #[derive(Clone)]
 pub struct ControllerHandle {
     /// Queue for renewals and releases, so that they never wait behind reports or operator
@@ -130,7 +129,6 @@ impl ControllerHandle {
         self.notices.subscribe()
     }
 
-    /// Submits a node's report.
     pub fn report(&self, report: NodeReport) -> Result<(), ControllerBusy> {
         self.messages
             .try_send(Message::Input(Input::Report(Box::new(report))))

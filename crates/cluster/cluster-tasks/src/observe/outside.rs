@@ -203,7 +203,6 @@ async fn wait_for_slot<M: NodeRuntime>(slots: &Mutex<ProbeSlots>, gap: Duration)
     }
 }
 
-/// The probes of one address.
 struct AddressProbe {
     ip: FloatingIpName,
     config: ProbeConfig,

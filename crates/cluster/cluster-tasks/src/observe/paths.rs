@@ -60,7 +60,6 @@ pub struct HostSurvey {
     pub is_busy: bool,
 }
 
-/// This node's observations of the paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PathObservations {
     /// For each address that this node may own, its own path to clients.

@@ -11,8 +11,8 @@ use twinsite_model::Timing;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Applies each change of the specification's election timings to the running consensus, after a
-/// [`delay`]. Never returns. `margins` has the measured round trips to the voters. Shorter timings
-/// that the farthest voter cannot meet are refused, and retried later.
+/// [`delay`]. Never returns. Shorter timings that the farthest voter cannot meet are refused, and
+/// retried later.
 pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, margins: Margins) {
     let mut status = raft.status();
     let mut refused = None;

@@ -45,7 +45,6 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
         self.quorum.age::<M>().is_some_and(|age| age < age_max)
     }
 
-    /// Handles a node's report.
     pub async fn report(&self, report: NodeReport) -> Result<ReportAck, ControllerBusy> {
         self.controller_task.report(report)?;
         let leads = self.leads();

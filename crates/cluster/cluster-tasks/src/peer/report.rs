@@ -51,7 +51,6 @@ pub trait ProbeSource: Send + 'static {
     fn changed(&mut self) -> impl Future<Output = ObservationChange> + Send;
 }
 
-/// Kind of change in the observations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ObservationChange {
     /// The health vote for an upstream.

@@ -14,7 +14,6 @@ use twinsite_model::{
     DisabledRule, FloatingIpName, Incarnation, NodeId, OperationId, State, Step, Token,
 };
 
-/// The running drains.
 #[derive(Default)]
 pub(super) struct Drains(BTreeMap<FloatingIpName, RunningDrain>);
 

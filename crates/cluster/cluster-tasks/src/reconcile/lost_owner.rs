@@ -19,7 +19,6 @@ pub struct StaleConnections {
 
 /// Returns the connections to abort after `ip` has moved away from a silent owner. Returns `None`
 /// after any other move, and if that node is in `reachable` or still owns a first entrance.
-/// `reachable` has this node and the nodes that respond to it.
 pub(super) fn stale_connections(
     state: &State,
     ip: &FloatingIpName,
@@ -32,7 +31,6 @@ pub(super) fn stale_connections(
         return None;
     }
 
-    // This is the move that gave the address its present owner.
     let operation =
         assignment(state, ip).filter(|operation| operation.reason == Reason::OwnerSilent)?;
     let lost = spec.node(operation.from.as_ref()?.node)?;

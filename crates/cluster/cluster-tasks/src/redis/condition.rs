@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use twinsite_controller::report::{RedisCondition, RedisMemory, RedisProgress};
 use twinsite_controller::{RedisRole, RedisServerView};
-use twinsite_model::{BootTime, DisabledRule, RedisIncarnation, Token};
+use twinsite_model::{BootTime, DisabledRule, PrimaryToken, RedisIncarnation};
 
 /// A replica stops counting when it lacks a write of this age, and counts again below the second
 /// age.
@@ -42,7 +42,7 @@ struct OffsetSample {
 /// The last moment at which the local server was a primary with a working disk.
 #[derive(Debug, Clone, Copy)]
 struct DiskCheckpoint {
-    token: Token,
+    token: PrimaryToken,
     incarnation: RedisIncarnation,
     at: BootTime,
     had_keys: bool,
@@ -52,7 +52,7 @@ struct DiskCheckpoint {
 #[derive(Debug, Default)]
 pub(super) struct ConditionTracker {
     /// The token and the replication ID to which `primary_offsets` belong.
-    primary: Option<(Token, u64)>,
+    primary: Option<(PrimaryToken, u64)>,
     primary_offsets: VecDeque<OffsetSample>,
     /// The replication ID to which `own_offsets` belong.
     own_history: u64,
@@ -66,7 +66,13 @@ pub(super) struct ConditionTracker {
 
 impl ConditionTracker {
     /// Records the offset of the primary on another host. `at` is a time before the request.
-    pub(super) fn record_primary(&mut self, token: Token, history: u64, at: BootTime, offset: u64) {
+    pub(super) fn record_primary(
+        &mut self,
+        token: PrimaryToken,
+        history: u64,
+        at: BootTime,
+        offset: u64,
+    ) {
         if self.primary.replace((token, history)) != Some((token, history)) {
             self.primary_offsets.clear();
         }
@@ -85,7 +91,7 @@ impl ConditionTracker {
         &mut self,
         at: BootTime,
         seen: &RedisObservation,
-        token: Option<Token>,
+        token: Option<PrimaryToken>,
     ) -> RedisServerView {
         let mut server = seen.server;
         if let RedisRole::Primary { replicas } = &mut server.part {
@@ -213,8 +219,8 @@ mod tests {
 
     const HISTORY: u64 = 7;
 
-    fn token() -> Token {
-        Token::new(1, 1)
+    fn token() -> PrimaryToken {
+        PrimaryToken::new(1, 1)
     }
 
     const fn second(seconds: u64) -> BootTime {

@@ -50,7 +50,6 @@ impl RedisObservation {
     }
 }
 
-/// A role change for a Redis server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedisRoleChange {
     /// Become the primary.

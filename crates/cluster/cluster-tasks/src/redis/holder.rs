@@ -12,15 +12,14 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
-use twinsite_model::{BootTime, DisabledRule, NodeId, Token};
+use twinsite_model::{BootTime, DisabledRule, NodeId, PrimaryToken};
 
 /// A node's response to the endpoint of any host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PermitGrant {
     /// Address of the primary.
     pub server: SocketAddr,
-    /// Token of the primary.
-    pub token: Token,
+    pub token: PrimaryToken,
     /// Validity, counted from before the request.
     pub duration: Duration,
 }
@@ -30,8 +29,7 @@ pub struct PermitGrant {
 pub struct HeldPermit {
     /// Address of the primary.
     pub server: SocketAddr,
-    /// Token of the primary.
-    pub token: Token,
+    pub token: PrimaryToken,
     /// End of the permit, on this machine's clock.
     pub until: BootTime,
 }
@@ -40,7 +38,7 @@ pub struct HeldPermit {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PermitHolder {
     /// Tokens up to this one are rejected.
-    stopped: Option<Token>,
+    stopped: Option<PrimaryToken>,
     permit: Option<HeldPermit>,
 }
 
@@ -165,14 +163,14 @@ mod tests {
         let until = BootTime(Duration::from_secs(until));
         RedisRouteUpdate::Use {
             server,
-            token: Token::new(1, epoch),
+            token: PrimaryToken::new(1, epoch),
             until,
         }
     }
 
     fn stop(epoch: u64) -> RedisRouteUpdate {
         RedisRouteUpdate::Stop {
-            upto: Some(Token::new(1, epoch)),
+            upto: Some(PrimaryToken::new(1, epoch)),
         }
     }
 

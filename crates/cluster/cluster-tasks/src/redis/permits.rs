@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::EndpointView;
 use twinsite_model::{
-    BootTime, DisabledRule, Format, Incarnation, NodeId, RedisPrimary, State, Token,
+    BootTime, DisabledRule, Format, Incarnation, NodeId, PrimaryToken, RedisPrimary, State,
 };
 
 /// Number of renewals per permit duration.
@@ -28,14 +28,13 @@ pub enum RedisRouteUpdate {
     /// Use no server.
     Stop {
         /// Primaries up to this token must not be used, regardless of earlier permits.
-        upto: Option<Token>,
+        upto: Option<PrimaryToken>,
     },
     /// Use a server.
     Use {
         /// Address of the server.
         server: SocketAddr,
-        /// Token of the primary.
-        token: Token,
+        token: PrimaryToken,
         /// End of the permit, on this machine's clock.
         until: BootTime,
     },
@@ -54,9 +53,9 @@ struct IssuerState {
 
 struct StoppedTokens {
     /// No more permits are issued for primaries up to this token.
-    stopped: Option<Token>,
+    stopped: Option<PrimaryToken>,
     /// The endpoint has confirmed that it stopped using primaries up to this token.
-    confirmed: Option<Token>,
+    confirmed: Option<PrimaryToken>,
 }
 
 impl PermitIssuer {
@@ -84,7 +83,7 @@ impl PermitIssuer {
     }
 
     /// Records that the endpoint has permanently stopped using primaries up to this token.
-    pub fn confirm_stopped(&self, upto: Token) {
+    pub fn confirm_stopped(&self, upto: PrimaryToken) {
         let mut known = self.stopped_tokens();
         known.confirmed = known.confirmed.max(Some(upto));
         self.0.changed.notify_one();
@@ -98,7 +97,7 @@ impl PermitIssuer {
         stopped.map_or(EndpointView::InUse, EndpointView::Stopped)
     }
 
-    fn stop(&self, upto: Option<Token>) {
+    fn stop(&self, upto: Option<PrimaryToken>) {
         let mut known = self.stopped_tokens();
         if known.stopped < upto {
             self.0.changed.notify_one();
@@ -236,7 +235,7 @@ mod tests {
         RedisPrimary {
             node: NodeId(1),
             incarnation: RedisIncarnation(1),
-            token: Token::new(1, epoch),
+            token: PrimaryToken::new(1, epoch),
             since: WallTime(0),
             mode: RedisMode::Solo,
             permit,
@@ -251,14 +250,17 @@ mod tests {
     fn an_endpoint_counts_as_stopped_only_after_confirming() {
         let permits = PermitIssuer::new(Arc::default());
         permits.issue(server(), &primary(1, Duration::ZERO), M::boot_now());
-        permits.stop(Some(Token::new(1, 1)));
+        permits.stop(Some(PrimaryToken::new(1, 1)));
         assert_eq!(
             permits.view(),
             EndpointView::InUse,
             "another node may have renewed the expired permit"
         );
-        permits.confirm_stopped(Token::new(1, 1));
-        assert_eq!(permits.view(), EndpointView::Stopped(Token::new(1, 1)));
+        permits.confirm_stopped(PrimaryToken::new(1, 1));
+        assert_eq!(
+            permits.view(),
+            EndpointView::Stopped(PrimaryToken::new(1, 1))
+        );
     }
 
     /// A quorum round may complete after the primary was revoked.
@@ -266,12 +268,12 @@ mod tests {
     fn a_stopped_primary_gets_no_further_permits() {
         let long = Duration::from_secs(600);
         let permits = PermitIssuer::new(Arc::default());
-        permits.stop(Some(Token::new(1, 1)));
+        permits.stop(Some(PrimaryToken::new(1, 1)));
         permits.issue(server(), &primary(1, long), M::boot_now());
         assert_eq!(
             *permits.subscribe().borrow(),
             RedisRouteUpdate::Stop {
-                upto: Some(Token::new(1, 1))
+                upto: Some(PrimaryToken::new(1, 1))
             }
         );
 

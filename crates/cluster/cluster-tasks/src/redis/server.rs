@@ -232,7 +232,7 @@ mod tests {
     use twinsite_controller::RedisServerView;
     use twinsite_controller::report::RedisCondition;
     use twinsite_model::spec::RedisServerSpec;
-    use twinsite_model::{RedisIncarnation, RedisPrimary, RedisSwitch, Token, WallTime};
+    use twinsite_model::{PrimaryToken, RedisIncarnation, RedisPrimary, RedisSwitch, WallTime};
 
     fn at(node: u8) -> SocketAddr {
         ([10, 0, 0, node], 6_380).into()
@@ -255,7 +255,7 @@ mod tests {
         state.redis.primary = Some(RedisPrimary {
             node: NodeId(1),
             incarnation: RedisIncarnation(1),
-            token: Token::new(1, 1),
+            token: PrimaryToken::new(1, 1),
             since: WallTime(0),
             mode,
             permit: Duration::from_millis(500),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use twinsite_controller::report::{RedisAccess, RedisAccessFailure};
 use twinsite_controller::{RedisServerView, RedisView};
-use twinsite_model::{BootTime, NodeId, Token};
+use twinsite_model::{BootTime, NodeId, PrimaryToken};
 
 /// Latest observations of the local Redis server, the local endpoint and the paths to all servers.
 /// Clones share them.
@@ -74,7 +74,7 @@ impl LocalRedisStatus {
         &self,
         inspected_at: BootTime,
         seen: Option<&RedisObservation>,
-        token: Option<Token>,
+        token: Option<PrimaryToken>,
     ) -> bool {
         let known = &mut *self.known();
         let seen = seen.map(|seen| known.tracker.observe(inspected_at, seen, token));
@@ -108,7 +108,13 @@ impl LocalRedisStatus {
     }
 
     /// Records the offset of the primary on another host. `at` is a time before the request.
-    pub(super) fn record_primary(&self, token: Token, history: u64, at: BootTime, offset: u64) {
+    pub(super) fn record_primary(
+        &self,
+        token: PrimaryToken,
+        history: u64,
+        at: BootTime,
+        offset: u64,
+    ) {
         self.known()
             .tracker
             .record_primary(token, history, at, offset);

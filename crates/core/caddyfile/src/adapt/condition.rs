@@ -37,7 +37,6 @@ pub(super) enum Intersection {
 }
 
 impl Condition {
-    /// Returns the condition that a file exists.
     pub(super) fn of_file(file: FileCondition) -> Self {
         Self {
             tables: vec![MatchSpec {

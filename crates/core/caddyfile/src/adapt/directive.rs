@@ -133,7 +133,7 @@ fn item<'d>(
         ("try_files" | "handle_errors", all) | ("root" | "rewrite", all @ [_]) => {
             (MatcherScope::All, all)
         }
-        (_, all) => matcher::token(all, named, notes)?,
+        (_, all) => matcher::take_first(all, named, notes)?,
     };
 
     let what = match name {

@@ -117,7 +117,7 @@ impl MatcherScope {
 
 /// Takes the matcher from the front of a directive's arguments, if there is one: `*`, `/path` or
 /// `@name`.
-pub(super) fn token<'d>(
+pub(super) fn take_first<'d>(
     arguments: &'d [Word],
     named: &NamedMatchers,
     notes: &mut Diagnostics,

@@ -15,7 +15,6 @@ pub(super) struct Options {
     pub(super) head_bytes_max: Option<u32>,
     /// Whether HTTP clients are redirected to HTTPS.
     pub(super) redirects: bool,
-    /// Whether Caddy orders certificates.
     pub(super) orders_certificates: bool,
     /// Whether the cluster has certificate files, which take the place of ordered ones.
     pub(super) has_certificates: bool,

@@ -29,7 +29,6 @@ impl SiteHealth {
         self.upstreams > 0 && self.unhealthy == self.upstreams
     }
 
-    /// Returns the counter of a verdict, if it has one.
     fn counter(&mut self, verdict: Verdict) -> Option<&mut u32> {
         match verdict {
             Verdict::Healthy => Some(&mut self.healthy),

@@ -30,7 +30,6 @@ pub(crate) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Returns this leader's contact with a node.
     pub(crate) fn contact(&self, node: NodeId) -> Contact<&'a NodeReport> {
         if let Some(recorded) = self.state.nodes.get(&node) {
             if self
@@ -159,7 +158,6 @@ impl<'a> View<'a> {
         self.index.node(self.spec, node)
     }
 
-    /// Returns a node's display name.
     pub(crate) fn name(&self, node: NodeId) -> String {
         self.node(node)
             .map_or_else(|| self.state.node_name(node), |spec| spec.name.to_string())

@@ -131,7 +131,7 @@ fn add_address_conditions(
 
     let is_moving = view.operation(&ip.name).is_some();
 
-    // A fixed address is a host's own and never moves, so it needs no standby.
+    // A fixed address never moves, so it needs no standby.
     let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
     if !ip.is_fixed() && others.all(|node| rules::unfit(view, ip, node).is_some()) {
         alarms.insert(Alarm::NoStandby {

@@ -106,7 +106,6 @@ pub enum Alarm {
     /// A host outside the cluster also answers for an address.
     AddressConflict {
         ip: FloatingIpName,
-        /// The host's hardware address.
         hardware: HardwareAddress,
     },
     /// The provider does not route an address to its committed owner. The previous owner keeps
@@ -183,7 +182,6 @@ pub enum Alarm {
     },
     /// The orders of a server certificate keep failing, or its renewal is overdue.
     CertificateNotRenewed {
-        /// The certificate's host names.
         hosts: HostNames,
         /// End of the current certificate's validity; `None` if there is none.
         expires: Option<WallTime>,

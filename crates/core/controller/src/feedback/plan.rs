@@ -25,7 +25,6 @@ pub struct Plan {
     pub target: Option<NodeId>,
     /// The steps, in order.
     pub steps: Vec<MovePlanStep>,
-    /// The current rule results.
     pub rules: Vec<RuleResult>,
     /// Reason why the move would be rejected; `None` if it would begin.
     pub refusal: Option<OperatorRefusal>,
@@ -49,7 +48,6 @@ pub struct Plan {
     pub keepers: Vec<(NodeId, u32)>,
 }
 
-/// One step of a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MovePlanStep {
     pub step: Step,

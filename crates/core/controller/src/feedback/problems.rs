@@ -384,7 +384,6 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
             .iter()
             .filter(|node| node.site == *site)
             .peekable();
-        // `peer` is the address at which the other nodes reach a node, and so identifies its host.
         let hosts: Vec<_> = lost
             .iter()
             .filter_map(|node| Some(view.node(*node)?.peer.ip()))

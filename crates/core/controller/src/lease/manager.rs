@@ -32,7 +32,6 @@ pub(crate) struct LeaseManager {
     addresses: BTreeMap<FloatingIpName, AddressLeases>,
 }
 
-/// The running quorum round.
 #[derive(Debug, Clone)]
 struct QuorumRound {
     id: RoundId,

@@ -38,7 +38,6 @@ pub(crate) fn announce_limit(view: &View<'_>) -> Duration {
     (2 * view.timing.lease).max(Duration::from_secs(2))
 }
 
-/// Returns the next action for a running operation.
 pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, operation: &Operation) -> NextAction {
     let journal = Journal {
         view,

@@ -21,7 +21,6 @@ pub(crate) struct Choice {
     pub(crate) refusal: Option<OperatorRefusal>,
 }
 
-/// Returns the command that begins the move.
 pub(crate) fn begin(view: &View<'_>, request: &MoveRequest) -> Result<Command, OperatorRefusal> {
     let ip = idle_address(view, request)?;
     let choice = choose(view, ip, request)?;
@@ -169,7 +168,6 @@ fn matching_nodes<'a>(
     request: &MoveRequest,
     owner: Option<&Owner>,
 ) -> Result<Vec<&'a NodeSpec>, OperatorRefusal> {
-    // A fixed address is a host's own, and never moves.
     if ip.is_fixed() {
         return Err(OperatorRefusal::Fixed(ip.name.clone()));
     }

@@ -95,7 +95,6 @@ pub(crate) struct ProposedMove {
     pub(crate) target: Candidate,
 }
 
-/// A needed move that is blocked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BlockedMove {
     pub(crate) cause: Cause,
@@ -426,7 +425,6 @@ fn failback(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause
         return None;
     }
 
-    // `changed` is the time of the site's newest verdict.
     let health = view.health(preferred);
     let well = health.healthy == health.upstreams && long_ago(health.changed);
     let mut nodes = view

@@ -294,8 +294,6 @@ fn breaker_closed(
     let blocks_all = policy.failovers_max == 0
         || (view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover);
 
-    // `leaves_living_owner` holds for a precaution: the owner works, but its site is unhealthy or
-    // not the preferred one. An `Unreachable` owner may still let some clients through.
     let owner_still_serves = urgency.reason.leaves_living_owner()
         || (urgency.reason == Reason::Unreachable && !urgency.unserved);
     let can_wait = blocks_all || owner_still_serves;

@@ -24,8 +24,7 @@ pub(crate) fn obstacle_after_loss_of(view: &View<'_>, node: NodeId) -> Option<St
 /// Returns `None` if a server could be the primary without the host of `lost`. Otherwise tells the
 /// operator the first surviving server's fault, or that no server survives.
 ///
-/// `seen` gives a node's fresh report. `is_good` tells whether a server lacks at most the primary's
-/// most recent writes.
+/// `is_good` tells whether a server lacks at most the primary's most recent writes.
 fn obstacle<'r>(
     spec: &ClusterSpec,
     lost: NodeId,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::time::Duration;
-use twinsite_model::{NodeId, RedisIncarnation, Token};
+use twinsite_model::{NodeId, PrimaryToken, RedisIncarnation};
 
 /// Time for which a node waits for each reply of its connected server. Redis is silent for the
 /// first five seconds of a script, and then replies `BUSY`.
@@ -40,7 +40,6 @@ pub enum RedisAccess {
     Reached,
     /// The last probe failed.
     Failed {
-        /// The cause of the last failure.
         cause: RedisAccessFailure,
         /// Time from the first to the last of the consecutive failures.
         lasted: Duration,
@@ -65,7 +64,7 @@ pub enum EndpointView {
     /// The endpoint may be using a primary, or its state is unknown.
     InUse,
     /// The endpoint has permanently stopped using primaries up to this token.
-    Stopped(Token),
+    Stopped(PrimaryToken),
 }
 
 /// A server of the managed Redis.
@@ -121,7 +120,7 @@ pub enum RedisMemory {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisProgress {
     /// The token of that primary.
-    pub token: Token,
+    pub token: PrimaryToken,
     /// The server has every write that was older than this at the time of the observation.
     pub behind: Duration,
 }

@@ -245,7 +245,6 @@ impl Cluster {
         self.send(input);
     }
 
-    /// Records a new incarnation of a node.
     pub(crate) fn record_incarnation(&mut self, node: NodeId, incarnation: u64) {
         self.commit(start_command(node, Incarnation(incarnation)));
     }
@@ -355,7 +354,6 @@ impl Cluster {
         self.since(began)
     }
 
-    /// Returns the time since `then`.
     pub(crate) fn since(&self, then: Duration) -> Duration {
         self.now.saturating_sub(then)
     }

@@ -138,7 +138,6 @@ fn a_new_leader_waits_for_a_longer_lease_only_while_it_may_run() {
     assert!(waited < Duration::from_secs(1), "{waited:?}");
 }
 
-/// A settled cluster and its owner.
 fn cluster() -> (Cluster, Owner) {
     let mut cluster = Cluster::new(|spec| spec.timing.drift_ppm = Some(100_000));
     cluster.run(Duration::from_secs(2));

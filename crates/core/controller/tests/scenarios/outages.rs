@@ -1,4 +1,4 @@
-//! An outage is the time in which clients were not served, whether an address moves or not.
+//! Outages, with and without a move of the address.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;

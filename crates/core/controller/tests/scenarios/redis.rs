@@ -15,7 +15,8 @@ use twinsite_controller::{
 };
 use twinsite_model::spec::{Failback, HumanDuration, RedisServerSpec};
 use twinsite_model::{
-    Command, MoveKind, MoveTarget, NodeId, RedisCommand, RedisIncarnation, RedisMode, State, Token,
+    Command, MoveKind, MoveTarget, NodeId, PrimaryToken, RedisCommand, RedisIncarnation, RedisMode,
+    State,
 };
 
 /// Fake Redis servers, as their nodes manage and observe them.
@@ -240,7 +241,7 @@ pub(crate) fn managed() -> Cluster {
 }
 
 /// Returns the usable primary and its token.
-fn primary(cluster: &Cluster) -> Option<(NodeId, Token)> {
+fn primary(cluster: &Cluster) -> Option<(NodeId, PrimaryToken)> {
     cluster
         .core
         .state
@@ -265,7 +266,7 @@ fn permit(cluster: &Cluster) -> Duration {
 #[test]
 fn the_server_with_the_data_is_the_first_primary() {
     let cluster = managed();
-    assert_eq!(primary(&cluster), Some((GRA_1, Token::new(1, 1))));
+    assert_eq!(primary(&cluster), Some((GRA_1, PrimaryToken::new(1, 1))));
     assert_eq!(cluster.core.state.redis.moves.len(), 0);
 }
 
@@ -324,7 +325,7 @@ fn a_briefly_silent_primary_continues_under_a_new_token() {
     cluster.run_until("doubt", |cluster| primary(cluster).is_none());
     cluster.silent.clear();
     cluster.run_until("an end of it", |cluster| primary(cluster).is_some());
-    assert_eq!(primary(&cluster), Some((GRA_1, Token::new(1, 2))));
+    assert_eq!(primary(&cluster), Some((GRA_1, PrimaryToken::new(1, 2))));
     assert_eq!(cluster.core.state.redis.moves.back().unwrap().loss, None);
 }
 
@@ -483,7 +484,7 @@ fn a_failed_switch_returns_to_the_old_primary() {
         .unwrap();
     cluster.redis.dead.insert(SBG_1);
     cluster.run_until("the return", |cluster| primary(cluster).is_some());
-    assert_eq!(primary(&cluster), Some((GRA_1, Token::new(1, 2))));
+    assert_eq!(primary(&cluster), Some((GRA_1, PrimaryToken::new(1, 2))));
 }
 
 /// Returns a cluster whose leader changed after the fence of a planned switch to `SBG_1`.

@@ -14,8 +14,7 @@ use std::time::Duration;
 const REPEAT_WINDOW: Duration = Duration::from_mins(10);
 
 impl State {
-    /// Records that a second entrance, a further address of the same service, must refuse its
-    /// clients. They then use the first entrance.
+    /// Records that a second entrance must refuse its clients. They then use the first entrance.
     pub(super) fn close_entrance(
         &mut self,
         ip: &FloatingIpName,

@@ -5,7 +5,7 @@
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
 use crate::event::Event;
-use crate::ids::{Epoch, NodeId, Token};
+use crate::ids::{Epoch, NodeId, PrimaryToken};
 use crate::redis::{
     REDIS_MOVES_MAX, RedisCommand, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisSwitch,
 };
@@ -39,7 +39,7 @@ impl State {
                 loss,
             } => {
                 self.check_redis_token(*after)?;
-                let token = Token {
+                let token = PrimaryToken {
                     generation: self.generation,
                     epoch: Epoch(self.redis.epoch.0 + 1),
                 };
@@ -61,7 +61,7 @@ impl State {
         }
     }
 
-    fn check_redis_token(&self, given: Option<Token>) -> Result<(), Refusal> {
+    fn check_redis_token(&self, given: Option<PrimaryToken>) -> Result<(), Refusal> {
         let current = self.redis.token();
         if given == current {
             Ok(())
@@ -83,7 +83,7 @@ impl State {
         &mut self,
         now: WallTime,
         by: &str,
-        from: Option<Token>,
+        from: Option<PrimaryToken>,
         to: Option<NodeId>,
         why: &str,
     ) -> HandlerResult {
@@ -112,7 +112,7 @@ impl State {
         ))
     }
 
-    fn fence_redis(&mut self, token: Token) -> HandlerResult {
+    fn fence_redis(&mut self, token: PrimaryToken) -> HandlerResult {
         self.check_redis_token(Some(token))?;
         let Some(switch) = &mut self.redis.switch else {
             return Err(Refusal::RedisInUse);

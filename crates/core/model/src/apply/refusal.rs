@@ -5,8 +5,8 @@ use crate::acme::HostNames;
 use crate::certificates::WITHDRAWN_MAX;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, FloatingIpName, NodeId, NodeName, OperationId, ProviderCallId, Revision, Token,
-    UpstreamName,
+    DrillId, FloatingIpName, NodeId, NodeName, OperationId, ProviderCallId, Revision, SessionToken,
+    Token, UpstreamName,
 };
 use crate::operation::Step;
 use crate::request::StateObject;
@@ -85,7 +85,6 @@ pub enum Refusal {
     OwnerChanged {
         /// The expected token.
         given: Option<Token>,
-        /// The owner's current token.
         current: Option<Token>,
     },
     /// The number of automatic failovers has reached the policy's limit.
@@ -111,9 +110,9 @@ pub enum Refusal {
     #[error("token {given} is older than {seen}")]
     StaleToken {
         /// That node's session token.
-        given: Token,
-        /// The newest token seen.
-        seen: Token,
+        given: SessionToken,
+        /// The newest session token seen.
+        seen: SessionToken,
     },
     /// The embedded store is full.
     #[error("the embedded session store is full")]
@@ -135,9 +134,7 @@ pub enum Refusal {
     )]
     FormatTooOld {
         node: NodeId,
-        /// The newest format that it reads.
         reads: Format,
-        /// The format that the cluster uses.
         used: Format,
     },
     /// The specification belongs to another cluster.

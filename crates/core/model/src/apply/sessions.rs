@@ -9,14 +9,14 @@ use super::{Effect, HandlerResult};
 use crate::disabled_rules::DisabledRule;
 use crate::event::Event;
 use crate::format::Format;
-use crate::ids::{Revision, RoomKey, Token, UpstreamName};
+use crate::ids::{Revision, RoomKey, SessionToken, UpstreamName};
 use crate::state::shared_map::retain;
 use crate::state::{EMBEDDED_PINS_MAX, Pin, State};
 use crate::time::WallTime;
 
 impl State {
     /// Rejects a token that is older than the newest one seen.
-    fn admit_session_token(&self, given: Token) -> Result<(), Refusal> {
+    fn admit_session_token(&self, given: SessionToken) -> Result<(), Refusal> {
         let seen = self.session_token();
         let is_stale = given < seen;
         let is_stale = DisabledRule::ForgetTokenCheck.hook(is_stale, false);
@@ -42,7 +42,7 @@ impl State {
         room: RoomKey,
         upstream: &UpstreamName,
         replace: Option<&UpstreamName>,
-        token: Token,
+        token: SessionToken,
     ) -> HandlerResult {
         if !self.upstream_names()?.contains(upstream) {
             return Err(Refusal::UnknownUpstream(upstream.clone()));
@@ -85,7 +85,7 @@ impl State {
     }
 
     /// Confirms that rooms are still in use, so that `expire_rooms` keeps their pins.
-    pub(super) fn touch_rooms(&mut self, rooms: &[RoomKey], token: Token) -> HandlerResult {
+    pub(super) fn touch_rooms(&mut self, rooms: &[RoomKey], token: SessionToken) -> HandlerResult {
         self.admit_session_token(token)?;
         let now = self.wall;
         let mut touched = false;

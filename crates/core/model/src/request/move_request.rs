@@ -17,7 +17,6 @@ pub struct MoveRequest {
     pub closes: bool,
 }
 
-/// The kind of a manual move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MoveKind {
     /// Planned: the owner drains, then releases the address.

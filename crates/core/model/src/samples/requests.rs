@@ -361,7 +361,6 @@ pub(crate) fn spec_with_database() -> crate::ClusterSpec {
     spec
 }
 
-/// A state with the writer of a route.
 pub(crate) fn state_with_writer() -> State {
     let writer = Writer {
         upstream: "one".parse().unwrap(),

@@ -111,7 +111,7 @@ fn by_name(list: &[Value]) -> BTreeMap<Option<&str>, &Value> {
 /// then a different order of the items that both lists have. The order is shown as a list of names,
 /// not as JSON.
 ///
-/// `key` is the path of the list. The caller has checked that every item has a name.
+/// The caller has checked that every item has a name.
 fn compare_named(key: &str, before: &[Value], after: &[Value], found: &mut Vec<Change>) {
     let old_items = by_name(before);
     let new_items = by_name(after);

@@ -89,7 +89,6 @@ impl MediaPorts {
         self.0
     }
 
-    /// The ports that receive media.
     pub const fn media(self) -> PortRange {
         // The last port answers probes. A single port serves both purposes.
         let last = if self.0.last > self.0.first {

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Default timeout of a command.
 const DEFAULT_TIMEOUT: HumanDuration = HumanDuration(Duration::from_secs(5));
 
 /// The Redis that meeting servers share. They reach it through the endpoint on their own host.

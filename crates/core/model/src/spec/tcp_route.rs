@@ -119,7 +119,6 @@ impl ClusterSpec {
             .any(|route| route.upstreams.contains(upstream))
     }
 
-    /// Whether a TCP route uses this port.
     pub(super) fn has_tcp_route_at(&self, port: u16) -> bool {
         self.tcp_routes.iter().any(|route| route.port == port)
     }

@@ -43,7 +43,6 @@ pub struct TicketKey {
     pub since: WallTime,
 }
 
-/// Whether a new key is due.
 pub fn is_due(keys: &VecDeque<TicketKey>, now: WallTime) -> bool {
     keys.back()
         .is_none_or(|newest| now.since(newest.since) >= ROTATE_EVERY)

@@ -69,7 +69,6 @@ pub(crate) struct SpecDraft {
     pub acme_directory: Option<String>,
 }
 
-/// Settings of the floating IP.
 #[derive(Debug, Clone)]
 pub(crate) struct FloatingIpDraft {
     pub address: IpAddr,

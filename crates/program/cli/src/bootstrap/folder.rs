@@ -40,9 +40,7 @@ pub(crate) const HOST_FILES: [(&str, u32); 7] = [
     (HOST_CERTIFICATE, PLAIN),
     (HOST_KEY, SECRET),
 ];
-/// The certificate of a host's node.
 pub(super) const HOST_CERTIFICATE: &str = "credentials/node.pem";
-/// The private key of a host's node.
 pub(super) const HOST_KEY: &str = "credentials/node.key";
 
 pub struct ClusterFolder {

@@ -19,7 +19,6 @@ const ISSUED: &str = "issued";
 /// that it signs.
 const AUTHORITY_DUE: Duration = Duration::from_secs(3 * 366 * 24 * 3_600);
 
-/// A certificate that was renewed.
 pub struct RenewedCertificate {
     /// Subject of the certificate.
     pub holder: Principal,
@@ -36,7 +35,6 @@ pub struct RenewedCertificate {
     pub was_withdrawn: bool,
 }
 
-/// A certificate that was issued.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IssuedCertificateRecord {
     /// Serial number, in hexadecimal.

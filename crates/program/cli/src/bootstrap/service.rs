@@ -68,7 +68,6 @@ impl ServiceKind {
         matches!(self, Self::Edumeet3 | Self::Edumeet4)
     }
 
-    /// Writes the `[[upstream]]` entries.
     pub(super) fn write_upstreams(
         self,
         text: &mut String,

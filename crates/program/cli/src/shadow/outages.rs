@@ -11,7 +11,6 @@ pub(super) struct OutageTracker {
     sum: OutageTotals,
 }
 
-/// Totals over all outages.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OutageTotals {
     /// Number of outages that have ended.

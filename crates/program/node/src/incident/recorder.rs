@@ -52,7 +52,6 @@ pub(super) enum IncidentObservation {
     Notice(Notice),
 }
 
-/// One line of the timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct TimelineLine {
     /// Time by this node's clock.
@@ -181,7 +180,6 @@ impl IncidentRecorder {
         self.due.front().map(|due| due.at)
     }
 
-    /// Returns a report that is due, if any.
     pub(super) fn take_due(&mut self, now: WallTime) -> Option<DrillReport> {
         let due = self.due.pop_front_if(|due| due.at <= now)?;
         Some(self.report(&due))

@@ -205,7 +205,7 @@ fn longest_silence(
 }
 
 /// Returns the spans for drawing the timeline to scale, in milliseconds from `zero`, the incident's
-/// start. Earlier times are negative. `end` is the time of the timeline's last line.
+/// start. Earlier times are negative.
 ///
 /// `answers` has each change of the responding node, with `None` for no response. Only `silence`,
 /// the longest time without a response, is listed as a gap.

@@ -14,7 +14,6 @@ const FAMILIES: usize = 2;
 pub(crate) struct PublicAddresses(Mutex<BTreeMap<NodeId, Vec<IpAddr>>>);
 
 impl PublicAddresses {
-    /// Replaces the addresses of a node.
     pub(crate) fn set(&self, node: NodeId, addresses: impl IntoIterator<Item = IpAddr>) {
         let addresses = addresses.into_iter().take(FAMILIES).collect();
         self.0.lock().insert(node, addresses);

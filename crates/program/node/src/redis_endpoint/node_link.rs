@@ -13,10 +13,9 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::watch;
 use twinsite_cluster_tasks::{PermitClient, RedisRouteUpdate};
-use twinsite_model::Token;
+use twinsite_model::PrimaryToken;
 use twinsite_redis_endpoint::RedisEndpoint;
 
-/// Pause before a reconnect.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Keeps the connection open. A permit stays valid when the connection ends.
@@ -41,7 +40,7 @@ async fn connect(socket: &Path, router: &Router, endpoint: &RedisEndpoint) -> io
 async fn receive(
     read: OwnedReadHalf,
     router: &Router,
-    stopped: &watch::Sender<Option<Token>>,
+    stopped: &watch::Sender<Option<PrimaryToken>>,
 ) -> io::Result<()> {
     let mut read = BufReader::new(read);
     loop {
@@ -69,7 +68,7 @@ async fn receive(
 async fn send(
     mut write: OwnedWriteHalf,
     endpoint: &RedisEndpoint,
-    mut stopped: watch::Receiver<Option<Token>>,
+    mut stopped: watch::Receiver<Option<PrimaryToken>>,
 ) -> io::Result<()> {
     let mut ticks = tokio::time::interval(REPORT_INTERVAL);
     let mut unconfirmed = None;

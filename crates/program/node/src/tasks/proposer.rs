@@ -6,7 +6,6 @@ use twinsite_cluster_tasks::PeerRpc;
 use twinsite_consensus::{LogIndex, TokioRuntime};
 use twinsite_model::{Command, NodeId, Proposal, Revision};
 
-/// Timeout of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -82,7 +82,6 @@ impl Archive {
         })
     }
 
-    /// Returns the running drill, if any.
     pub fn running(&self) -> Option<ActiveLocalDrill> {
         read_running(&self.root().join(LOCK)).filter(|running| running.identity.is_alive())
     }

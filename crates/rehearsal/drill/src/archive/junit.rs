@@ -12,7 +12,6 @@ struct Case {
     end: CaseOutcome,
 }
 
-/// The outcome of a test case.
 enum CaseOutcome {
     Passed,
     /// Holds the failure message.

@@ -391,7 +391,6 @@ impl Drawing {
     }
 }
 
-/// Position and text of a label.
 #[derive(Debug, PartialEq)]
 struct LabelPosition {
     row: usize,

@@ -245,7 +245,6 @@ fn a_claim_is_exclusive_visible_and_can_be_aborted() {
     assert_eq!(files, 1, "only the lock");
 }
 
-/// Counts the occurrences of `what` in `text`.
 fn count(text: &str, what: &str) -> usize {
     text.matches(what).count()
 }

@@ -66,7 +66,6 @@ pub struct Preview {
     pub not_measured: Vec<&'static str>,
 }
 
-/// One step of a preview.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreviewStep {
     /// Description of the step.

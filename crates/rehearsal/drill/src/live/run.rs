@@ -57,7 +57,6 @@ pub enum Phase {
     WayBack,
 }
 
-/// A progress update of a live drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LiveDrillProgress {
     /// The current phase.
@@ -70,7 +69,6 @@ pub struct LiveDrillProgress {
     pub aborting: Option<String>,
 }
 
-/// The result of a finished drill.
 #[derive(Debug, Clone)]
 pub struct LiveDrillResult {
     pub outcome: DrillOutcome,
@@ -343,7 +341,6 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Checks all abort conditions.
     async fn check(&mut self) -> Result<(), Abort> {
         self.report_progress();
         let due = self

@@ -13,7 +13,6 @@ use twinsite_model::{
     DrillOutcome, Event, Incarnation, NodeId, OperationKind, Owner, Token, Verdict, WallTime,
 };
 
-/// A scenario with these steps.
 fn scenario(steps: &str) -> Scenario {
     let text = format!(
         "version = 1\n\

@@ -115,7 +115,6 @@ struct Frames {
     last: Instant,
 }
 
-/// The probe results of one host.
 #[derive(Debug, Clone)]
 pub struct HostProbeLog {
     host: NodeName,
@@ -241,7 +240,6 @@ impl HostProbeLog {
 /// The probe results of all hosts.
 #[derive(Debug, Clone)]
 pub struct ProbeRecording {
-    /// Each host.
     pub hosts: Vec<HostProbeLog>,
     /// Number of probe rounds.
     pub rounds: u64,
@@ -290,7 +288,6 @@ pub struct HostAnswers {
 /// The analysis of the probes: which hosts answered, and when.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostProbeAnalysis {
-    /// Each host.
     pub hosts: Vec<HostAnswers>,
     /// A lower bound on the time in which two hosts answered simultaneously.
     pub two_hosts: DurationSummary,

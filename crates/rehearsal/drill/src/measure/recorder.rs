@@ -14,7 +14,6 @@ use twinsite_model::UpstreamName;
 /// Maximum number of records of each kind. A drill of several hours at full load stays below it.
 const RECORDS_MAX: usize = 4_000_000;
 
-/// Request counts by outcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientRequestCounts {
     /// Requests that got a response.
@@ -91,7 +90,6 @@ pub struct Recording {
     pub overflow: bool,
 }
 
-/// The clients' running totals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClientTotals {
     /// Requests that got a response.
@@ -109,7 +107,6 @@ impl Recorder {
         self.0.lock()
     }
 
-    /// Records a response.
     pub fn answer(&self, answer: ResponseRecord) {
         let recording = &mut *self.lock();
         push(&mut recording.answers, answer, &mut recording.overflow);

@@ -24,7 +24,6 @@ const TIMES_MAX: u32 = 1_000;
 /// is in memory.
 const DISK_MIB: std::ops::RangeInclusive<u32> = 8..=256;
 
-/// One error in a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct ScenarioError {
     pub file: String,
@@ -503,7 +502,6 @@ impl Findings<'_> {
     }
 }
 
-/// Returns the node and instance targets of an action.
 fn targets(action: &Action) -> (Vec<&NodeTarget>, Option<&InstanceTarget>) {
     match action {
         Action::Kill(processes)

@@ -61,7 +61,6 @@ impl Circumstances {
 }
 
 impl Run<'_> {
-    /// Records the current conditions.
     pub(super) fn record_conditions(&mut self) {
         let now = Instant::now();
         let excuse = self.circumstances.excuse(now);
@@ -79,7 +78,6 @@ impl Run<'_> {
         self.circumstances.history.note(now, conditions);
     }
 
-    /// Records the conditions after a step.
     pub(super) fn record_conditions_after(&mut self, action: &Action) {
         if self.circumstances.take(action) {
             self.record_operator_action();

@@ -104,7 +104,6 @@ impl Links {
             .sum()
     }
 
-    /// Returns the direction from one site to another.
     pub(super) fn direction(&self, from: &SiteName, to: &SiteName) -> Result<&Direction, LabError> {
         if let Some(why) = self.ended.get() {
             return Err(LabError::Link(why.clone()));

@@ -14,7 +14,6 @@ use twinsite_drill::scenario::network_fault::NetworkFault;
 /// The largest IP packet that passes a black hole, in bytes.
 const BLACK_HOLE_MTU: u16 = 1_400;
 
-/// The faults of one host.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HostFaults {
     is_cut: bool,
@@ -46,7 +45,6 @@ impl LabNetwork {
         Ok(())
     }
 
-    /// Adds a partial fault to a host's network.
     pub fn add_fault(&self, host: &str, fault: NetworkFault) -> Result<(), LabError> {
         let place = self.place(host)?;
         let mut all = self.faults();
@@ -80,12 +78,10 @@ impl LabNetwork {
         hosts.try_for_each(|host| self.heal_host(&host.name))
     }
 
-    /// Whether a host is cut off.
     pub fn is_cut(&self, host: &str) -> bool {
         self.faults_of(host).is_cut
     }
 
-    /// Returns the partial faults of a host.
     pub fn partial_faults(&self, host: &str) -> BTreeSet<NetworkFault> {
         self.faults_of(host).partial
     }

@@ -4,7 +4,7 @@
 //! reaches that host regardless of the owner, on the path that clients' packets take. Its time to
 //! live is 1, so that no host forwards it. The reply's payload identifies the probe.
 //!
-//! Probes use ICMP rather than TCP SYN because they test whether the *host* is unblocked, even if
+//! Probes use ICMP rather than TCP SYN because they test whether the host is unblocked, even if
 //! its process is frozen or dead. The kernel answers an echo on its own, keeps no state and
 //! disturbs no listener. A thousand SYNs a second would leave half-open connections, each
 //! retransmitting for a minute.

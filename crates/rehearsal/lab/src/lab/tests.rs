@@ -55,7 +55,6 @@ fn place(layout: &Layout, site: &SiteName) -> (String, IpAddr) {
     (node.name.to_string(), node.ip)
 }
 
-/// A socket on a host of the lab.
 fn socket(host: &str, address: SocketAddr) -> UdpSocket {
     let namespace = namespace(host);
     let bind = move || {
@@ -250,7 +249,6 @@ fn links_apply_delay_rate_loss_and_cuts() {
     );
 }
 
-/// Runs a command on a host and returns its output.
 fn output_on(host: &str, command: &[&str]) -> String {
     let mut ip = Command::new("ip");
     let output = ip

@@ -107,7 +107,6 @@ impl Layout {
         format!("{}.{DOMAIN}", instance.name)
     }
 
-    /// Returns the network of a lab's clients.
     pub(crate) fn client_network(&self) -> InterfaceAddress {
         self.with_bits(self.client_address(0, 0), 18)
     }

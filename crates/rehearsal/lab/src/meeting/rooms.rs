@@ -43,7 +43,6 @@ pub(super) enum CapacityError {
     Peers,
 }
 
-/// A participant's membership in a room.
 #[derive(Debug)]
 pub(super) struct RoomMembership {
     pub(super) connection: ConnectionId,

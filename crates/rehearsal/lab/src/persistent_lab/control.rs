@@ -268,7 +268,6 @@ impl ControlSocket {
         })
     }
 
-    /// Returns the next request.
     pub(super) async fn next(&mut self) -> Option<QueuedRequest> {
         self.receiver.recv().await
     }
@@ -330,7 +329,6 @@ async fn handle_connection(
     timeout(ASKING_MAX, writing.write_all(&reply)).await?
 }
 
-/// Parses a request line.
 fn parse_request(line: &[u8]) -> Result<LabRequest, String> {
     let Some(line) = line.strip_suffix(b"\n") else {
         return Err(format!(

@@ -105,7 +105,6 @@ pub struct Record {
 }
 
 impl Record {
-    /// Returns the host with this name.
     pub fn host(&self, name: &str) -> Option<&LabHost> {
         self.hosts.iter().find(|host| host.name == name)
     }
@@ -128,7 +127,6 @@ pub struct LabCleanupResult {
     pub left: BTreeSet<u32>,
 }
 
-/// The registry of a machine's labs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabRegistry {
     root: PathBuf,
@@ -191,7 +189,6 @@ impl LabRegistry {
         names.into_iter().map(|name| self.read(name)).collect()
     }
 
-    /// Returns the lab with this name.
     pub fn find(&self, name: &LabName) -> Result<RegisteredLab, LabRegistryError> {
         if self.folder(name).is_dir() {
             return self.read(name.clone());
@@ -348,7 +345,6 @@ impl RegisteredLab {
         self.register.folder(&self.name)
     }
 
-    /// Returns the path of the control socket.
     pub fn control(&self) -> PathBuf {
         self.folder().join(CONTROL)
     }
@@ -442,7 +438,6 @@ impl Drop for LabClaim {
     }
 }
 
-/// Writes a file atomically.
 fn write_atomically(path: &Path, text: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::options()

@@ -47,7 +47,6 @@ const END_TIMEOUT: Duration = Duration::from_secs(15);
 /// Number of bytes kept from the end of each log when a drill fails.
 const LOG_KEPT: u64 = 256 * 1024;
 
-/// Options for starting a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
     /// The programs.

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-/// The program of the meeting instances.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum MeetingProgram {
     /// The sample, `twinsite meeting-instance`.

@@ -25,7 +25,6 @@ pub struct StartupProgress {
 const ASK_TIMEOUT: Duration = Duration::from_millis(700);
 const POLL: Duration = Duration::from_millis(25);
 
-/// A check of a cluster's readiness.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ReadinessCheck {
     /// The address accepts connections.

@@ -66,7 +66,6 @@ impl FaultCatalog {
         catalog
     }
 
-    /// Draws a random fault.
     pub(super) fn draw(&self, rng: &mut Rng) -> DrillFault {
         self.faults[rng.usize(..self.faults.len())].clone()
     }

@@ -31,7 +31,7 @@ pub(super) struct Key {
     pub(super) expires: Option<ScaledInstant>,
 }
 
-struct Token {
+struct AccessToken {
     secret: String,
     account: String,
     ends: ScaledInstant,
@@ -41,7 +41,7 @@ struct Token {
 pub(crate) struct OvhAuthenticator {
     pub(super) keys: Vec<Key>,
     accounts: Vec<ServiceAccount>,
-    tokens: Vec<Token>,
+    tokens: Vec<AccessToken>,
     numbers: usize,
 }
 
@@ -291,7 +291,7 @@ impl OvhAuthenticator {
         };
 
         let lasts = call_context.config.ovh.token_lasts.0;
-        let token = Token {
+        let token = AccessToken {
             secret,
             account: account.client_id.clone(),
             ends: call_context.now.after(lasts),

@@ -75,7 +75,6 @@ impl Series {
         }
     }
 
-    /// Grows the specification to a size.
     pub(super) fn grow(self, spec: &mut ClusterSpec, size: usize) {
         match self {
             Self::Upstreams => add_upstreams(spec, size),

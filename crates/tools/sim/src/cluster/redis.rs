@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use twinsite_consensus::AsyncRuntime;
-use twinsite_model::{NodeId, RoomKey, Token, UpstreamName};
+use twinsite_model::{NodeId, RoomKey, SessionToken, UpstreamName};
 use twinsite_rooms::{PinUpdate, RoomPin, StoreDownReason};
 
 const MS: TrueTime = 1_000_000;
@@ -31,7 +31,7 @@ const SENT_AGAIN_MAX: u32 = 5;
 #[derive(Debug, Clone)]
 pub(super) enum StoreEvent {
     /// A new data set begins, which has seen this token.
-    Began { newest: Option<Token> },
+    Began { newest: Option<SessionToken> },
     /// A stale node was rejected.
     Stale,
     /// A command arrived after its deadline.
@@ -39,9 +39,9 @@ pub(super) enum StoreEvent {
     /// A write was accepted.
     Accepted {
         by: NodeId,
-        token: Token,
+        token: SessionToken,
         /// The token stored after the write.
-        kept: Option<Token>,
+        kept: Option<SessionToken>,
         created: Option<RoomCreation>,
     },
 }

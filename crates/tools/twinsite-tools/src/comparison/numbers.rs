@@ -44,7 +44,6 @@ pub struct Cell {
     pub failed_requests: u64,
     /// Failed attempts of all clients, all trials together.
     pub failed_attempts: u64,
-    /// Each trial.
     pub trials: Vec<Trial>,
 }
 
@@ -96,7 +95,6 @@ impl Comparison {
         }
     }
 
-    /// Serialises the results as JSON.
     pub fn to_json(&self) -> Result<String, serde_json::Error> {
         serde_json::to_string_pretty(self)
     }

@@ -13,7 +13,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// The body of a client's request.
 #[derive(Debug)]
 pub(crate) enum ClientBody {
     Http1(Incoming),

@@ -18,7 +18,6 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Queues an interim response.
     pub(crate) fn send_interim(&self, cx: &Context<'_>, response: &Response<()>) {
         let mut bytes = self.bytes.lock();
         let status = response.status();

@@ -72,7 +72,6 @@ impl RoomTunnels {
     }
 }
 
-/// One tunnel of a room.
 #[derive(Debug, Clone)]
 pub struct RoomTunnel {
     pub upstream: UpstreamName,
@@ -101,7 +100,6 @@ pub(crate) struct LiveRoom {
     all: Arc<LiveRooms>,
     room: RoomKey,
     number: u64,
-    /// The signal that closes the tunnel.
     pub(crate) close_signal: Arc<CloseSignal>,
 }
 

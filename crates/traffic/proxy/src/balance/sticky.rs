@@ -155,7 +155,7 @@ pub(crate) fn withhold_if_public(headers: &mut HeaderMap) {
     let is_public = headers
         .get_all(header::CACHE_CONTROL)
         .iter()
-        .flat_map(crate::exchange::headers::tokens)
+        .flat_map(crate::exchange::headers::elements)
         .any(is_shared);
     if !is_public {
         return;

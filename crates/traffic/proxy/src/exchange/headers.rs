@@ -23,23 +23,23 @@ pub(crate) fn wants_websocket(headers: &HeaderMap) -> bool {
     upgrades && lists(headers, &header::CONNECTION, "upgrade")
 }
 
-/// Whether any line of the header lists this token.
+/// Whether any line of the header lists this element.
 pub(crate) fn lists(headers: &HeaderMap, name: &HeaderName, wanted: &str) -> bool {
     headers
         .get_all(name)
         .iter()
-        .flat_map(tokens)
-        .any(|token| token.eq_ignore_ascii_case(wanted))
+        .flat_map(elements)
+        .any(|element| element.eq_ignore_ascii_case(wanted))
 }
 
-/// Splits a list into tokens (RFC 9110 section 5.6.1).
-pub(crate) fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
+/// Splits a list into its elements (RFC 9110 section 5.6.1).
+pub(crate) fn elements(value: &HeaderValue) -> impl Iterator<Item = &str> {
     value
         .to_str()
         .unwrap_or_default()
         .split(',')
         .map(str::trim)
-        .filter(|token| !token.is_empty())
+        .filter(|element| !element.is_empty())
 }
 
 /// Removes hop-by-hop headers.
@@ -91,9 +91,12 @@ pub(crate) fn named_in_connection(headers: &HeaderMap) -> Vec<HeaderName> {
 pub(crate) fn named_in(connection: &HeaderValue) -> impl Iterator<Item = HeaderName> {
     // The sender must not be able to remove the message's framing or target.
     let known = ["close", "keep-alive", "upgrade", "host", "content-length"];
-    let others = tokens(connection)
-        .filter(move |token| !known.iter().any(|known| known.eq_ignore_ascii_case(token)));
-    others.filter_map(|token| token.parse().ok())
+    let others = elements(connection).filter(move |element| {
+        !known
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(element))
+    });
+    others.filter_map(|element| element.parse().ok())
 }
 
 /// Estimates the wire size of the headers. hyper limits only its buffer, which may fill twice.

@@ -12,7 +12,7 @@ const RESERVE_PER_SECOND: f64 = 5.0;
 /// A deposit counts in its own window and in the next one.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// Each request deposits a part of a token, and each retry withdraws a whole one.
+/// Each request deposits a part of a credit, and each retry withdraws a whole one.
 ///
 /// Deposits expire instead of having a maximum. The budget thus grows with the request rate, as
 /// does the burst of failures after the loss of an upstream.
@@ -20,9 +20,9 @@ const WINDOW: Duration = Duration::from_secs(1);
 pub(crate) struct RetryBudget {
     /// Start of the current window.
     window: Cell<Instant>,
-    /// Tokens of the current window.
+    /// Credits of the current window.
     current: Cell<f64>,
-    /// Tokens of the previous window.
+    /// Credits of the previous window.
     previous: Cell<f64>,
     reserve: Cell<f64>,
 }
@@ -50,10 +50,10 @@ impl RetryBudget {
     pub(crate) fn withdraw(&self, now: Instant) -> bool {
         self.advance(now);
 
-        // The tokens that expire first are spent first.
-        for tokens in [&self.previous, &self.current, &self.reserve] {
-            if tokens.get() >= 1.0 {
-                tokens.set(tokens.get() - 1.0);
+        // The credits that expire first are spent first.
+        for credits in [&self.previous, &self.current, &self.reserve] {
+            if credits.get() >= 1.0 {
+                credits.set(credits.get() - 1.0);
                 return true;
             }
         }
@@ -67,9 +67,9 @@ impl RetryBudget {
         }
 
         let elapsed = now - self.window.replace(now);
-        let tokens = self.current.take();
+        let credits = self.current.take();
         self.previous
-            .set(if elapsed < 2 * WINDOW { tokens } else { 0.0 });
+            .set(if elapsed < 2 * WINDOW { credits } else { 0.0 });
 
         let refilled = self.reserve.get() + elapsed.as_secs_f64() * RESERVE_PER_SECOND;
         self.reserve.set(refilled.min(RESERVE_MAX));

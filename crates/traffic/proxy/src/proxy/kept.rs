@@ -168,7 +168,6 @@ impl Proxy {
         places
     }
 
-    /// Returns the tunnels of all rooms.
     pub fn room_tunnels(&self) -> Vec<RoomTunnel> {
         self.inner.live.tunnels()
     }

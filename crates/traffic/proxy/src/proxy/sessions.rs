@@ -40,7 +40,6 @@ impl Proxy {
         }
     }
 
-    /// Whether the orders depose an upstream.
     pub fn is_deposed(&self, name: &UpstreamName) -> bool {
         let table = self.inner.table.load();
         table.upstream(name).is_some_and(|it| table.is_deposed(it))

@@ -96,7 +96,6 @@ pub(crate) struct ResponseGuards {
 }
 
 impl ResponseGuards {
-    /// Sends an interim response to the client.
     pub(crate) fn send_interim(&self, cx: &Context<'_>, response: Response<()>) {
         match &self.stream {
             Some(stream) => stream.send_interim(response),
@@ -191,7 +190,6 @@ impl Drop for ResponseGuards {
     }
 }
 
-/// The body of a response to a client.
 pub(crate) struct ResponseBody {
     source: Source,
     encoding: Option<Box<Encoding>>,

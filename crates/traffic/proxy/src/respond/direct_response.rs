@@ -144,9 +144,6 @@ impl RequestError {
 
 /// Builds a route's direct response. Returns `None` if values from the request make the response
 /// invalid.
-///
-/// A direct response is a route's `redirect` or `respond`, which needs no upstream. Its target or
-/// body is a template, whose variables take their values from the request in `input`.
 pub(crate) fn from_route(
     answer: &DirectResponse,
     input: &MatchInput<'_>,
@@ -186,7 +183,6 @@ pub(crate) fn from_route(
 /// directions.
 const PADDING_HEADER: &str = "x-twinsite-padding";
 
-/// Builds the identity page.
 pub(crate) fn identity_page(
     options: &ProxyOptions,
     held: Option<(&FloatingIpName, Token)>,

@@ -656,7 +656,6 @@ impl Router<'_> {
         }
     }
 
-    /// Returns the client's address as a header value.
     fn client_address(&self, origin: Origin) -> HeaderValue {
         // The client is usually the connection's peer, whose address is already formatted.
         let is_connection = origin.client == self.context.client.ip().to_canonical();

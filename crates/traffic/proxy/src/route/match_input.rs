@@ -141,7 +141,6 @@ impl MatchInput<'_> {
         (!glob.searches() || self.memo.may_scan(path.len())) && glob.matches(path)
     }
 
-    /// Returns the lines of a header.
     pub(crate) fn header_lines(&self, name: &str) -> impl Iterator<Item = &[u8]> {
         // The `Host` header is absent in HTTP/2, and an absolute target overrides it.
         let host = name
@@ -185,7 +184,6 @@ impl MatchInput<'_> {
         all.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the value of a variable.
     pub(crate) fn value(&self, variable: &Variable) -> String {
         let mut text = String::new();
         self.write(variable, &mut text);

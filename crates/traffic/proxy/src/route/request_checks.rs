@@ -50,7 +50,7 @@ fn check_coding(headers: &HeaderMap) -> Result<(), RequestError> {
 
     let is_known = lines
         .iter()
-        .flat_map(headers::tokens)
+        .flat_map(headers::elements)
         .all(|coding| coding.eq_ignore_ascii_case("chunked"));
     Err(if is_known {
         RequestError::MalformedBody

@@ -292,7 +292,6 @@ impl RoutingTable {
         self.health.eject_after > 0
     }
 
-    /// Returns the scheme of a port of a floating IP.
     pub(crate) fn scheme_at(&self, ip: &FloatingIpName, port: u16) -> Scheme {
         let is_tls = self
             .tls_ports
@@ -324,7 +323,6 @@ impl RoutingTable {
             .unwrap_or(&self.default_order)
     }
 
-    /// The upstream of that name.
     pub(crate) fn upstream(&self, name: &UpstreamName) -> Option<&Upstream> {
         Some(&self.upstreams[*self.index.get(name)?])
     }

@@ -50,7 +50,6 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    /// Returns the current routing table.
     pub(crate) fn table(&self) -> Arc<RoutingTable> {
         Arc::clone(self.table.borrow_mut().load())
     }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::watch;
-use twinsite_model::{BootTime, Token};
+use twinsite_model::{BootTime, PrimaryToken};
 use twinsite_redis_endpoint::{Permit, RedisEndpointListener, RedisEndpointOptions, Route};
 use twinsite_rooms::RedisServer;
 use twinsite_test_support::time_limit;
@@ -403,7 +403,7 @@ fn answers_of_a_former_primary_do_not_count() {
         return;
     };
     let permit = |epoch, left| Permit {
-        token: Token::new(1, epoch),
+        token: PrimaryToken::new(1, epoch),
         until: now() + left,
     };
     let long = Duration::from_secs(600);
@@ -460,7 +460,7 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
         std::thread::sleep(Duration::from_millis(10));
     }
     let under = Permit {
-        token: Token::new(1, 1),
+        token: PrimaryToken::new(1, 1),
         until: now() + Duration::from_secs(600),
     };
     let managed = Endpoint::start(Route::To {

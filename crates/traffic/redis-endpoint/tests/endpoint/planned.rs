@@ -4,12 +4,12 @@
 use crate::server::Redis;
 use crate::{Endpoint, SOON, direct, now, server_settings};
 use std::time::Instant;
-use twinsite_model::Token;
+use twinsite_model::PrimaryToken;
 use twinsite_redis_endpoint::{Permit, Route};
 
 fn permitted(redis: &Redis, epoch: u64) -> Route {
     let permit = Permit {
-        token: Token::new(1, epoch),
+        token: PrimaryToken::new(1, epoch),
         until: now() + 10 * SOON,
     };
     Route::To {

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use twinsite_model::Token;
+use twinsite_model::SessionToken;
 
 /// Initial reconnect backoff.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -100,7 +100,7 @@ pub(super) struct ConnectionManager {
     pub check_requested: Notify,
     /// The fatal connection error that a command encountered, if any.
     verdict: Mutex<Option<StoreDownReason>>,
-    asserted: Mutex<Token>,
+    asserted: Mutex<SessionToken>,
     /// The server's clock minus ours, in ms, as of the last beat; `i64::MIN` before the first.
     clock_offset: AtomicI64,
     begun: Instant,
@@ -126,7 +126,7 @@ impl ConnectionManager {
         }
     }
 
-    pub(super) fn assert_token(&self, token: Token) {
+    pub(super) fn assert_token(&self, token: SessionToken) {
         let mut asserted = self.asserted.lock();
         if token > *asserted {
             *asserted = token;
@@ -134,7 +134,7 @@ impl ConnectionManager {
         }
     }
 
-    fn asserted(&self) -> Token {
+    fn asserted(&self) -> SessionToken {
         *self.asserted.lock()
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use twinsite_model::{RoomKey, Token, UpstreamName, WallTime};
+use twinsite_model::{RoomKey, SessionToken, UpstreamName, WallTime};
 use twinsite_rooms::{
     BoxFuture, Gossip, LoadCursor, NodeConnections, PeerGossip, PeersAnswer, PinPage, PinStore,
     PinUpdate, PlaceRequest, Placement, RoomPin, StoreDownReason, StoreError, StoreRole,
@@ -25,7 +25,7 @@ pub(crate) fn pin(upstream: &str, version: u64) -> RoomPin {
     RoomPin {
         upstream: name(upstream),
         version,
-        token: Token::new(1, 1),
+        token: SessionToken::new(1, 1),
     }
 }
 
@@ -131,7 +131,7 @@ impl PinStore for ScriptedStore {
     fn keep(
         &self,
         pins: Vec<PinUpdate>,
-        _token: Token,
+        _token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>> {
         self.noted()
@@ -160,12 +160,12 @@ impl PinStore for ScriptedStore {
         Box::pin(async move { answer })
     }
 
-    fn assert_token(&self, _token: Token) {}
+    fn assert_token(&self, _token: SessionToken) {}
 
     fn put_connections(
         &self,
         _counts: NodeConnections,
-        _token: Token,
+        _token: SessionToken,
         _ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         self.registry_writes.fetch_add(1, Ordering::Relaxed);
@@ -175,7 +175,7 @@ impl PinStore for ScriptedStore {
     fn put_drains(
         &self,
         _drains: BTreeMap<UpstreamName, WallTime>,
-        _token: Token,
+        _token: SessionToken,
         _ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async { Ok(()) })
@@ -207,7 +207,6 @@ impl ScriptedPeers {
         self.broadcasts.lock().len()
     }
 
-    /// Returns all pins that were broadcast.
     pub(crate) fn broadcast_pins(&self) -> Vec<PinUpdate> {
         self.broadcasts
             .lock()

@@ -6,7 +6,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair,
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use twinsite_model::Token;
+use twinsite_model::SessionToken;
 use twinsite_rooms::{
     PinStore, Placement, RedisCredentials, RedisStore, SecretSource, StoreDownReason, StoreStatus,
 };
@@ -32,7 +32,9 @@ fn written(folder: &Path, name: &str, text: &str) -> PathBuf {
 }
 
 async fn places(store: &dyn PinStore) {
-    let answer = store.place(place_request(1, "one", Token::new(1, 1))).await;
+    let answer = store
+        .place(place_request(1, "one", SessionToken::new(1, 1)))
+        .await;
     assert!(
         matches!(&answer, Ok(Placement::At { pin, .. }) if pin.upstream == name("one")),
         "{answer:?}"
@@ -128,7 +130,6 @@ async fn credentials_come_from_the_environment() {
     }
 }
 
-/// A CA for one test.
 struct TestCa(CertifiedIssuer<'static, KeyPair>);
 
 impl TestCa {

@@ -4,7 +4,7 @@ use crate::embedded::EmbeddedFixture;
 use crate::redis_server::{RedisFixture, RedisServer};
 use crate::{ROOM_TTL, eventually, name, place_request, room};
 use std::collections::BTreeSet;
-use twinsite_model::Token;
+use twinsite_model::SessionToken;
 use twinsite_rooms::{
     LoadCursor, PinStore, PinUpdate, PlaceRequest, Placement, RoomPin, StoreError,
 };
@@ -14,7 +14,7 @@ pub(crate) trait StoreUnderTest {
     fn store(&self) -> &dyn PinStore;
 
     /// Issues a newer token for nodes. The store need not have seen it yet.
-    fn raise(&mut self) -> Token;
+    fn raise(&mut self) -> SessionToken;
 
     /// Empties the store. Returns `false` if this store cannot lose data.
     async fn forget(&mut self) -> bool;

@@ -4,7 +4,9 @@ use crate::contract::StoreUnderTest;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use twinsite_model::spec::from_toml;
-use twinsite_model::{ApplyResult, Command, Epoch, Format, Proposal, State, Token, WallTime};
+use twinsite_model::{
+    ApplyResult, Command, Epoch, Format, Proposal, SessionToken, State, WallTime,
+};
 use twinsite_rooms::{BoxFuture, EmbeddedStore, PinProposalError, PinStore, Proposer};
 
 const SPEC: &str = r#"
@@ -89,7 +91,7 @@ impl StoreUnderTest for EmbeddedFixture {
     }
 
     /// Simulates a change of owner, which makes older tokens stale in the replicated state.
-    fn raise(&mut self) -> Token {
+    fn raise(&mut self) -> SessionToken {
         let state = &mut self.log.0.lock().1;
         state.moves = Epoch(state.moves.0 + 1);
         state.session_token()

@@ -16,7 +16,7 @@ mod script_model;
 
 use std::time::Duration;
 use tokio::time::timeout;
-use twinsite_model::{RoomKey, Token, UpstreamName};
+use twinsite_model::{RoomKey, SessionToken, UpstreamName};
 use twinsite_rooms::{PinStore, PlaceRequest, StoreStatus};
 use twinsite_test_support::eventually;
 
@@ -32,7 +32,7 @@ fn name(upstream: &str) -> UpstreamName {
     UpstreamName::new(upstream).unwrap()
 }
 
-fn place_request(number: u8, proposal: &str, token: Token) -> PlaceRequest {
+fn place_request(number: u8, proposal: &str, token: SessionToken) -> PlaceRequest {
     PlaceRequest {
         room: room(number),
         proposal: name(proposal),

@@ -5,14 +5,14 @@ use crate::{ROOM_TTL, eventually, name, place_request, room, status, up};
 use rustix::process::Signal;
 use std::time::Duration;
 use tokio::time::Instant;
-use twinsite_model::Token;
+use twinsite_model::SessionToken;
 use twinsite_rooms::{
     PinStore, PinUpdate, PlaceRequest, Placement, RedisStore, RoomPin, StoreDownReason, StoreError,
     StoreStatus,
 };
 use twinsite_test_support::time_limit;
 
-const TOKEN: Token = Token::new(1, 7);
+const TOKEN: SessionToken = SessionToken::new(1, 7);
 
 /// Returns the server's token in its stored form.
 async fn stored_token(server: &RedisServer) -> Option<String> {
@@ -73,7 +73,9 @@ async fn a_restarted_store_reconnects_with_a_new_incarnation() {
         stored_token(&server).await.is_some(),
         "asserted before anyone can write"
     );
-    let stale = store.place(place_request(3, "one", Token::new(1, 6))).await;
+    let stale = store
+        .place(place_request(3, "one", SessionToken::new(1, 6)))
+        .await;
     assert!(
         matches!(stale, Ok(Placement::Stale { seen, .. }) if seen == TOKEN),
         "{stale:?}"

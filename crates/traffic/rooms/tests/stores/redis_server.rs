@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
-use twinsite_model::{ClusterName, NodeId, Token};
+use twinsite_model::{ClusterName, NodeId, SessionToken};
 use twinsite_rooms::{PinStore, RedisConfig, RedisStore};
 use twinsite_test_support::require;
 
@@ -233,9 +233,9 @@ impl StoreUnderTest for RedisFixture<'_> {
         &self.store
     }
 
-    fn raise(&mut self) -> Token {
+    fn raise(&mut self) -> SessionToken {
         self.epoch += 1;
-        Token::new(1, self.epoch)
+        SessionToken::new(1, self.epoch)
     }
 
     async fn forget(&mut self) -> bool {

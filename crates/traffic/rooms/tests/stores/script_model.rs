@@ -13,7 +13,7 @@ use redis::aio::MultiplexedConnection;
 use redis_data::{Answer, Call, Data, ExpiringValue, ScriptCommand, sortable};
 use scripts::Scripts;
 use std::collections::BTreeMap;
-use twinsite_model::{RoomKey, Token, UpstreamName};
+use twinsite_model::{RoomKey, SessionToken, UpstreamName};
 use twinsite_rooms::{PinUpdate, RoomPin};
 use twinsite_test_support::is_strict;
 
@@ -123,8 +123,8 @@ impl Fixture {
         data
     }
 
-    fn token(&mut self) -> Token {
-        Token::new(1, self.base + self.random.u64(..3))
+    fn token(&mut self) -> SessionToken {
+        SessionToken::new(1, self.base + self.random.u64(..3))
     }
 
     fn room(&mut self) -> RoomKey {

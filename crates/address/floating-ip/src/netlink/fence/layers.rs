@@ -101,7 +101,6 @@ pub(crate) struct UnblockWindow {
     pub(crate) deadline_min: u64,
 }
 
-/// Returns the remaining time of a lease.
 pub(crate) fn remaining(lease: &Lease) -> Duration {
     if lease.holds() {
         lease.until().since(boot_now())

@@ -66,7 +66,6 @@ const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
 /// The register used for all comparisons.
 pub(crate) const REGISTER: Register = Register::Reg1;
 
-/// Position of a field in a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PacketField {
     base: u32,
@@ -152,7 +151,6 @@ pub(crate) enum HookPoint {
     Egress(String),
 }
 
-/// One chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Chain {
     pub(crate) name: &'static str,
@@ -179,7 +177,6 @@ pub(crate) struct Table {
     pub(crate) rules: Vec<Rule>,
 }
 
-/// Whether the chain with this name has a hook.
 pub(crate) fn is_base_chain(name: &str) -> bool {
     matches!(name, "in" | "out")
 }
@@ -268,8 +265,6 @@ fn ipv4(key: Vec<u8>) -> Table {
 /// Gates all ARP with the address as its sender. Otherwise an open socket on a blocked host would
 /// announce the address when it resolves its peer. The kernel's ARP is gated on all interfaces,
 /// because it answers on each for all addresses.
-///
-/// `key` is the IPv4 address in network byte order. `hook_point` is `ArpOutput` or `Egress`.
 fn arp(key: Vec<u8>, hook_point: HookPoint) -> Table {
     let sender = [load(ARP_SENDER), equals(&key), jump("gate-out")];
 
@@ -440,8 +435,7 @@ pub(crate) fn accept_on_relay(interface: MetaKey) -> Vec<Expressions> {
     ]
 }
 
-/// Passes a packet if its address is in the set and the deadline has not passed. The rule `light`
-/// applies that test, and the rule `dark` drops the remaining packets.
+/// Passes a packet if its address is in the set and the deadline has not passed.
 fn gate(chain: &'static str, place: PacketField) -> [Rule; 2] {
     let lookup = Expressions::Lookup(vec![
         Lookup::Set(UNBLOCKED_SET.to_owned()),

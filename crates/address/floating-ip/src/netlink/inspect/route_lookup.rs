@@ -87,7 +87,6 @@ pub(crate) fn list_rules(
         .collect()
 }
 
-/// Lists the routes of one table.
 pub(crate) fn list_routes(
     socket: &mut NetlinkSocket,
     address_family: AddressFamily,

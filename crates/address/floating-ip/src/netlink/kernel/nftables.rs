@@ -107,7 +107,6 @@ pub(crate) fn commit(
     socket.transact::<NetfilterMessage>(&bytes)
 }
 
-/// Returns the names of all tables of a family.
 pub(crate) fn table_names(
     socket: &mut NetlinkSocket,
     family: NetfilterProtoFamily,
@@ -193,7 +192,6 @@ pub(crate) fn comment(text: &str) -> Vec<u8> {
     [&[COMMENT, length], text.as_bytes(), &[0]].concat()
 }
 
-/// The table with this name.
 pub(crate) fn named(table: &str) -> TableMessage {
     TableMessage {
         attributes: vec![TableAttribute::Name(table.to_owned())],

@@ -179,7 +179,6 @@ pub(crate) struct NextHop {
     pub(crate) gateway: Option<IpAddr>,
 }
 
-/// An entry of a routing table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RouteEntry {
     pub(crate) kind: RouteType,

@@ -174,7 +174,6 @@ impl NetlinkDeserializable for UndecodedMessage {
     }
 }
 
-/// Appends a message to `bytes`.
 pub(crate) fn encode<M: NetlinkSerializable>(message: M, flags: u16, bytes: &mut Vec<u8>) {
     let mut message = NetlinkMessage::new(
         NetlinkHeader::default(),
@@ -192,7 +191,6 @@ pub(crate) fn network_namespace() -> u64 {
     std::fs::metadata("/proc/thread-self/ns/net").map_or(0, |file| file.ino())
 }
 
-/// Whether the error has this errno.
 pub(crate) fn is_errno(error: &io::Error, errno: Errno) -> bool {
     error.raw_os_error() == Some(errno.raw_os_error())
 }

@@ -78,7 +78,6 @@ impl ConflictDetector {
         })
     }
 
-    /// Sends a probe for the address.
     pub(crate) fn send_probe(&mut self) -> io::Result<()> {
         self.conflict_candidate.probe_sent(Instant::now());
         match self.socket {

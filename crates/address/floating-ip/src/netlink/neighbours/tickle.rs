@@ -73,7 +73,6 @@ const DO_NOT_FRAGMENT: [u8; 2] = [0x40, 0];
 pub(crate) struct TickleSender {
     address: IpAddr,
     orphans: StaleConnections,
-    /// Number of rounds started.
     rounds_started: usize,
     /// Connections remaining in the current round.
     left: Vec<ConnectionTuple>,
@@ -244,7 +243,6 @@ pub fn tickle_clients(
     Ok(())
 }
 
-/// Whether the kernel's buffers are full.
 fn is_buffer_full(error: &io::Error) -> bool {
     is_errno(error, Errno::AGAIN) || is_errno(error, Errno::NOBUFS)
 }

@@ -63,8 +63,7 @@ pub(super) const fn gateway(is_ipv6: bool) -> IpAddr {
 /// sends packets into the device, where the relay reads them. The table `incoming` delivers the
 /// packets that the relay writes to local sockets.
 ///
-/// `name` and `index` identify the same existing device. The name must be `RELAY_PREFIX` followed
-/// by a number, which selects the tables.
+/// The name must be `RELAY_PREFIX` followed by a number, which selects the tables.
 pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
     let mut socket = NetlinkSocket::open(NETLINK_ROUTE)?;
     socket.change(link_settings(index), 0)?;

@@ -1,7 +1,7 @@
 //! Completes a forced recovery or a restore.
 //!
-//! Both restart a cluster that has lost its quorum, in a new generation. The generation is the
-//! first part of each fencing token, so new tokens outrank all earlier ones.
+//! Both restart a cluster that has lost its quorum, in a new generation. New tokens therefore
+//! outrank all earlier ones.
 
 use super::{MembershipReconciler, ReconcileError};
 use crate::leader::recovery::pending_recovery;

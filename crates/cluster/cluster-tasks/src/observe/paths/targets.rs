@@ -24,8 +24,7 @@ impl Targets {
     /// Returns what this node probes for an address. A candidate probes the configured
     /// `probe_target`, to test its own path. A voter without the address probes the address, and
     /// the candidates' own addresses for comparison. Nodes without a vote skip those large probes,
-    /// because there may be many such nodes. `hosts` has the public addresses of the other running
-    /// nodes.
+    /// because there may be many such nodes.
     pub(super) fn choose(
         spec: &ClusterSpec,
         ip: &FloatingIpSpec,

@@ -123,7 +123,6 @@ pub(crate) fn strip_prefix(
     })
 }
 
-/// Whether a rewrite can change the query.
 pub(crate) fn changes_query(rewrite: &RewriteSpec) -> bool {
     let mut parts = rewrite
         .templates()

@@ -191,7 +191,6 @@ pub(crate) fn keep_logins_with_rooms(routes: &mut [Route]) {
     }
 }
 
-/// The upstreams of all Socket.IO routes.
 pub(crate) fn socket_io_upstreams(routes: &[Route]) -> BTreeSet<&UpstreamName> {
     routes
         .iter()

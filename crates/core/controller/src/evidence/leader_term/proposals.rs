@@ -117,7 +117,6 @@ impl ProposalTracker {
         self.proposals.is_empty()
     }
 
-    /// Returns the time of the next retry.
     pub(crate) fn next_retry(&self, now: BootTime) -> Option<BootTime> {
         self.retries
             .values()

@@ -26,7 +26,6 @@ pub(crate) struct ReportLog {
     pub(crate) repaired: BTreeMap<NodeId, BootTime>,
 }
 
-/// The change that a report caused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReportChange {
     /// The report was stale.

@@ -92,7 +92,6 @@ impl StateTimeline {
         self.writers.get(route).map(|(_, at)| *at)
     }
 
-    /// Records that an address has a new owner.
     pub(super) fn record_owner(&mut self, now: BootTime, ip: &FloatingIpName, token: Token) {
         let before = self.owners.insert(ip.clone(), (token, now));
         assert!(

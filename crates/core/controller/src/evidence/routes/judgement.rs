@@ -6,7 +6,6 @@
 use crate::report::{FailedProbes, ProbeReply, RouteView};
 use std::time::Duration;
 
-/// The state of one route at one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RouteState {
     Served,

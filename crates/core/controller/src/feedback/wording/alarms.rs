@@ -186,7 +186,6 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             "`twinsite certificate list` shows the error. Remove its cause, then run `twinsite \
              certificate renew`.",
         ),
-        // `day` prints as a timestamp, whose date precedes the `T`.
         Alarm::CertificateEnds { day } => (
             format!(
                 "Certificates of the cluster expire on {}",

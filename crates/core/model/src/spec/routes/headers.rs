@@ -1,7 +1,7 @@
 //! Header changes that the proxy applies.
 
 use super::regex::RegexPattern;
-use super::template::{Template, is_token_byte};
+use super::template::{Template, is_http_name_byte};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +50,7 @@ impl TryFrom<String> for HeaderName {
 
     fn try_from(written: String) -> Result<Self, HeaderNameError> {
         let name = written.to_ascii_lowercase();
-        if !(1..=256).contains(&name.len()) || !name.bytes().all(is_token_byte) {
+        if !(1..=256).contains(&name.len()) || !name.bytes().all(is_http_name_byte) {
             return Err(HeaderNameError::NotAName(
                 written
                     .chars()
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_tokens_and_not_hop_by_hop() {
+    fn names_are_valid_and_not_hop_by_hop() {
         let name = |written: &str| HeaderName::try_from(written.to_owned());
         assert_eq!(name("X-Real-IP").unwrap().as_str(), "x-real-ip");
         assert_eq!(

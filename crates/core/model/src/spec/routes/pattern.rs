@@ -14,7 +14,6 @@ pub struct Pattern {
     open_at_end: bool,
 }
 
-/// Error for an invalid pattern.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
     /// A `*` in the middle, as in `a*b`.

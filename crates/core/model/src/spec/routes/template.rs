@@ -219,11 +219,11 @@ impl FromStr for Variable {
     type Err = TemplateError;
 
     /// Parses the text between a variable's braces. The name of a header or a query parameter must
-    /// be an HTTP token. The route's validation checks later that `re.N` and `upstream` have a
-    /// value.
+    /// be a valid header name. The route's validation checks later that `re.N` and `upstream` have
+    /// a value.
     fn from_str(name: &str) -> Result<Self, TemplateError> {
         let unknown = || TemplateError::Unknown(name.chars().take(64).collect());
-        let is_token = |name: &&str| !name.is_empty() && name.bytes().all(is_token_byte);
+        let is_http_name = |name: &&str| !name.is_empty() && name.bytes().all(is_http_name_byte);
 
         Ok(match name {
             "host" => Self::Host,
@@ -242,9 +242,9 @@ impl FromStr for Variable {
             "original_query" => Self::OriginalQuery,
             "upstream" => Self::Upstream,
             other => {
-                if let Some(header) = other.strip_prefix("header.").filter(is_token) {
+                if let Some(header) = other.strip_prefix("header.").filter(is_http_name) {
                     Self::Header(header.to_ascii_lowercase())
-                } else if let Some(parameter) = other.strip_prefix("query.").filter(is_token) {
+                } else if let Some(parameter) = other.strip_prefix("query.").filter(is_http_name) {
                     Self::Parameter(parameter.to_owned())
                 } else if let Some(group) = other
                     .strip_prefix("re.")
@@ -260,7 +260,7 @@ impl FromStr for Variable {
 }
 
 /// Whether a byte is valid in a header name (`tchar` of RFC 9110 section 5.6.2).
-pub(in crate::spec) const fn is_token_byte(byte: u8) -> bool {
+pub(in crate::spec) const fn is_http_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(
             byte,

@@ -143,7 +143,6 @@ fn check_path(key: &str, path: &Path, findings: &mut Findings) {
     }
 }
 
-/// Whether a text is a plain email address.
 pub fn is_email_address(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b":,<>?".contains(&byte);
     text.split_once('@').is_some_and(|(user, host)| {

@@ -5,7 +5,7 @@
 
 use super::findings::Findings;
 use super::rewrites::{check_rewrites, check_root, check_try_files};
-use super::syntax::{EDITS_MAX, check_hosts, is_token};
+use super::syntax::{EDITS_MAX, check_hosts, is_http_name};
 use crate::spec::MatchSpec;
 
 /// Maximum nesting of `not` and `all`.
@@ -31,7 +31,7 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
     for method in wanted
         .methods
         .iter()
-        .filter(|method| !is_token(method) || **method != method.to_ascii_uppercase())
+        .filter(|method| !is_http_name(method) || **method != method.to_ascii_uppercase())
     {
         findings.add(
             format!("{key}.methods"),
@@ -47,7 +47,7 @@ fn check_table(key: &str, wanted: &MatchSpec, depth: usize, findings: &mut Findi
             .keys()
             .map(|name| ("header_regex", name)),
     );
-    for (field, name) in headers.filter(|(_, name)| !is_token(name)) {
+    for (field, name) in headers.filter(|(_, name)| !is_http_name(name)) {
         findings.add(
             format!("{key}.{field}"),
             format!("`{}` is not the name of a header", name.escape_debug()),

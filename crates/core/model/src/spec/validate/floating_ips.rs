@@ -215,7 +215,6 @@ fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &
     }
 }
 
-/// Checks `probe_target`.
 fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(target) = ip.probe_target else {
         return;

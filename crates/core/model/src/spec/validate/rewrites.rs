@@ -92,7 +92,7 @@ pub(super) fn check_root(key: &str, root: &Path, findings: &mut Findings) {
     }
 }
 
-/// Checks the paths at which a file is searched. `min` is the least number of paths.
+/// Checks the paths at which a file is searched.
 pub(super) fn check_try_files(key: &str, paths: &[Template], min: usize, findings: &mut Findings) {
     findings.count(key, paths.len(), min..=STEPS_MAX);
     for path in paths.iter().map(ToString::to_string) {

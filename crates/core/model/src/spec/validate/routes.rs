@@ -1,7 +1,7 @@
 //! Validates each `[[route]]`.
 
 use super::findings::{DAY, Findings, HOUR, MINUTE, MS, ROUTES_MAX, SECOND, key, unique};
-use super::syntax::{EDITS_MAX, check_hosts, is_token, path_pattern};
+use super::syntax::{EDITS_MAX, check_hosts, is_http_name, path_pattern};
 use super::{conditions, rewrites};
 use crate::ids::UpstreamName;
 use crate::spec::{Balance, ClusterSpec, PathGlob, RouteSpec, Sticky, Template, Variable};
@@ -258,9 +258,9 @@ fn check_forwarding(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: 
     findings.count(&key("upgrades"), route.upgrades.len(), 0..=EDITS_MAX);
     for protocol in &route.upgrades {
         // A protocol is `name` or `name/version` (RFC 9110 section 7.8). The "1" only lets a
-        // missing version pass the check. `*` is a valid token, and so needs no case of its own.
+        // missing version pass the check. `*` is a valid name, and so needs no case of its own.
         let (name, version) = protocol.split_once('/').unwrap_or((protocol, "1"));
-        if !is_token(name) || !is_token(version) {
+        if !is_http_name(name) || !is_http_name(version) {
             let problem = format!(
                 "`{}` is not the name of a protocol",
                 protocol.escape_debug()

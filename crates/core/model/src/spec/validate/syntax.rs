@@ -1,7 +1,7 @@
 //! The syntax of hosts, header names and path patterns.
 
 use super::findings::{Findings, ROUTE_HOSTS_MAX, unusable};
-use crate::spec::routes::template::is_token_byte;
+use crate::spec::routes::template::is_http_name_byte;
 use crate::spec::values::host_name::is_host_name;
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -9,8 +9,8 @@ use std::net::{IpAddr, Ipv6Addr};
 pub(super) const EDITS_MAX: usize = 100;
 
 /// Whether a text can name a method, a header or a protocol.
-pub(super) fn is_token(text: &str) -> bool {
-    (1..=64).contains(&text.len()) && text.bytes().all(is_token_byte)
+pub(super) fn is_http_name(text: &str) -> bool {
+    (1..=64).contains(&text.len()) && text.bytes().all(is_http_name_byte)
 }
 
 pub(super) fn check_hosts(key: &str, hosts: &[String], findings: &mut Findings) {

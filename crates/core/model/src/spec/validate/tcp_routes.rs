@@ -152,8 +152,7 @@ fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
 }
 
 /// Returns the first of these errors: a name that an HTTP route has, an invalid ALPN name, or an
-/// earlier route that takes all its connections. `index` is the position of `route` among the TCP
-/// routes.
+/// earlier route that takes all its connections.
 fn condition_problem(spec: &ClusterSpec, index: usize, route: &TcpRouteSpec) -> Option<Problem> {
     // An empty list matches every name. Names are compared as text, so a route that only a wildcard
     // hides is not reported.

@@ -27,7 +27,6 @@ impl Cidr {
         self.0.prefix_len()
     }
 
-    /// Whether the prefix contains the address.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address)
     }

@@ -10,13 +10,11 @@ pub struct StatusPattern {
     is_class: bool,
 }
 
-/// Error for an invalid status pattern.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("it is neither a status from 200 to 599 nor a class such as `5xx`")]
 pub struct StatusPatternError;
 
 impl StatusPattern {
-    /// Whether a status code matches.
     pub const fn matches(self, status: u16) -> bool {
         if self.is_class {
             status / 100 == self.first / 100

@@ -170,7 +170,6 @@ fn install(arguments: &InstallArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// One row of the certificate list.
 struct CertificateRow {
     serial: String,
     holder: String,

@@ -22,7 +22,6 @@ pub(crate) fn folder_client(folder: &ClusterFolder, file: &ClientFile) -> Result
     client(file)
 }
 
-/// Returns the cluster's exclusions.
 pub(super) async fn cluster_exclusions(client: &Client) -> Result<Exclusions, CliError> {
     match client.exclusions().await {
         // A version that cannot withdraw certificates lacks the call.

@@ -12,7 +12,6 @@ use twinsite_notify::NotificationTarget;
 /// Folders that systemd makes for the service, as set in its unit.
 const MADE_BY_SYSTEMD: [&str; 2] = ["/var/lib/twinsite", "/var/log/twinsite"];
 
-/// Runs all host checks.
 pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
     let runner = EffectiveUser::of(config);
     let mut found = addresses(loaded, &runner);

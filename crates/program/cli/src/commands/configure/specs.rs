@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use twinsite_api::v1;
 use twinsite_model::spec::{self, diff};
 
-/// Runs `twinsite spec`.
 pub(crate) async fn run(command: &SpecCommand) -> Result<Exit, CliError> {
     match command {
         SpecCommand::Show(arguments) => show(arguments).await,

@@ -22,7 +22,6 @@ use twinsite_model::{ClusterSpec, MoveKind};
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for a good headline if no host was changed.
 const UNCHANGED_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for a move by a provider.
 const MOVE_TIMEOUT: Duration = Duration::from_mins(5);
 /// Time for which a condition must hold. The leader's view lags behind the hosts.
 const STABLE_TIME: Duration = Duration::from_secs(2);

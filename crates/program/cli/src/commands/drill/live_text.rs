@@ -59,7 +59,6 @@ pub(crate) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) ->
     lines.join("\n")
 }
 
-/// Formats the preview as JSON.
 pub(crate) fn preview_json(preview: &v1::DrillPreview) -> Value {
     json!({
         "name": preview.name,

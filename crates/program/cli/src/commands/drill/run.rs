@@ -34,7 +34,6 @@ const MEMORY: &str = "/dev/shm";
 /// Free space that `MEMORY` must have, in bytes.
 const MEMORY_MIN: u64 = 1 << 30;
 
-/// Parameters of a drill run.
 pub(super) struct DrillRunPlan {
     pub chosen: LoadedScenario,
     /// Number of runs.
@@ -300,7 +299,6 @@ async fn run_until_aborted(
     outcome
 }
 
-/// Waits for an abort request.
 async fn wait_for_abort(claim: &DrillClaim) {
     while !claim.abort_is_wanted() {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -400,7 +398,6 @@ impl ReportFile {
     }
 }
 
-/// `twinsite drill abort`.
 pub(super) fn abort(arguments: &AbortDrillArguments) -> Result<Exit, CliError> {
     let archive = archive(&arguments.archive)?;
     let Some(running) = archive.running() else {

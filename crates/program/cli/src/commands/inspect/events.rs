@@ -189,7 +189,6 @@ fn outage_text(outage: &v1::Outage) -> String {
     )
 }
 
-/// Formats an outage as JSON.
 pub(crate) fn outage_json(outage: &v1::Outage) -> Value {
     let route = outage.route.as_ref().map(|route| match route {
         v1::outage::Route::HttpRoute(name) => json!({ "kind": "http", "name": name }),

@@ -267,7 +267,6 @@ fn to_json(explained: &v1::Explanation) -> Value {
     })
 }
 
-/// Formats a rule result as JSON.
 pub(crate) fn rule_json(rule: &v1::RuleResult) -> Value {
     json!({
         "rule": rule.rule,

@@ -92,7 +92,6 @@ fn group_evidence(evidence: &[String]) -> String {
     texts.collect::<Vec<_>>().join("; ")
 }
 
-/// Formats an upstream as JSON.
 pub(crate) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
     json!({
         "name": upstream.name,

@@ -15,10 +15,8 @@ use twinsite_provider_simulator::{
     SimulatorStartError, TaskId, View,
 };
 
-/// Name of the simulator's folder.
 const FOLDER: &str = "twinsite-provider-simulator";
 
-/// `twinsite simulate-provider`.
 pub(crate) async fn run(arguments: &SimulateProviderArguments) -> Result<Exit, CliError> {
     let directory = match &arguments.directory {
         Some(directory) => std::path::absolute(directory).map_err(|source| NodeError::Data {

@@ -49,7 +49,6 @@ pub(super) enum StartupMessage {
     },
 }
 
-/// Details of a running lab.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct LabDetails {
     pub name: LabName,
@@ -201,7 +200,6 @@ fn send_to_parent(word: &StartupMessage) {
     }
 }
 
-/// Prints the details of the running lab.
 pub(super) fn print(ready: &LabDetails, json: bool) -> Result<(), CliError> {
     if !json {
         return output::line(&ready.introduction());

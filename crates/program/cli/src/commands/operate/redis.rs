@@ -19,7 +19,6 @@ use twinsite_rooms::version_warning;
 const SWITCH_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs `twinsite redis`.
 pub(crate) async fn run(command: &RedisSubcommand) -> Result<Exit, CliError> {
     match command {
         RedisSubcommand::Show(arguments) => show(arguments).await,

@@ -13,7 +13,6 @@ use std::time::Duration;
 use twinsite_api::{Client, v1};
 use twinsite_model::{Revision, UpstreamName};
 
-/// Runs `twinsite sessions`.
 pub(crate) async fn run(arguments: &SessionsArguments) -> Result<Exit, CliError> {
     match &arguments.command {
         None => list(&arguments.client).await,

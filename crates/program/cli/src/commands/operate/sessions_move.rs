@@ -37,7 +37,6 @@ pub(super) struct EvacuationSummary {
     people: u32,
 }
 
-/// Runs `twinsite sessions move`.
 pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliError> {
     let outcome = evacuate(arguments).await?;
     if arguments.client.json {

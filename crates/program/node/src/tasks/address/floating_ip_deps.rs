@@ -100,8 +100,7 @@ pub(crate) fn routed_deps(
     let closing = host.closing.clone();
 
     // No lease guards a routed address. While this node knows of no quorum, the address's setting
-    // `on_quorum_unknown` decides. The listeners poll this closure. `NothingNew` serves only open
-    // connections, and `Closed` none.
+    // `on_quorum_unknown` decides. The listeners poll this closure.
     let admission = move || {
         // The node is stopping or reloading.
         if closing.is_cancelled() {

@@ -15,7 +15,6 @@ use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, NodeId, State};
 use twinsite_node_config::config::NodeConfig;
 
-/// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The obstacles that keep this node from serving its addresses.

@@ -22,7 +22,6 @@ const RECHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// Interval for deciding whether a check is due. The first check waits as well, until the node
 /// knows the others' requests.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Timeout for one check.
 const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Returns an address with the servers that it may be routed to.

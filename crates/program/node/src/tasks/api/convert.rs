@@ -299,7 +299,6 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the API error for a refusal.
 pub(crate) fn refusal(state: &State, refusal: &OperatorRefusal) -> ApiError {
     let error = ApiError::new(reason(refusal), refusal.with_names(state));
     match refusal {

@@ -15,7 +15,6 @@ use twinsite_model::{Command, DrillId, NodeId, RequestId};
 
 /// Pause before retrying with the current leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Timeout for one call to the leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts and ends drills while this node leads.

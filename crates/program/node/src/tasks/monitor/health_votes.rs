@@ -96,7 +96,6 @@ impl VoteSource {
         self.taken.get(upstream).is_some_and(|status| status.gone)
     }
 
-    /// Returns the vote on an upstream.
     pub(crate) fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView> {
         let status = self.taken.get(upstream)?;
         Some(UpstreamView {

@@ -20,7 +20,6 @@ use twinsite_health::MediaAnswers;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FloatingIpName, Format, State, UpstreamName};
 
-/// The sources of this node's observations.
 pub(in crate::tasks) struct ObservationSources {
     pub shared: Arc<NodeShared>,
     /// Health of the upstreams as probed from this node.

@@ -19,7 +19,6 @@ use twinsite_model::acme::{AcmeCommand, HostNames, choose_issuer};
 use twinsite_model::spec::AcmeSpec;
 use twinsite_model::{Command, Event, Format};
 
-/// Starts the tasks.
 pub(in crate::tasks) fn start(shared: &Arc<NodeShared>, tasks: &mut TaskSet) {
     tasks.vital(
         "the appointment of the certificate issuer",

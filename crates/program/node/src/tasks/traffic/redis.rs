@@ -39,7 +39,6 @@ const PASSWORD_VARIABLE: &str = "TWINSITE_REDIS_PASSWORD";
 /// Status of this host's Redis server and endpoint, for reports and metrics. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostRedisStatus {
-    /// Status of the local server.
     pub local_server: LocalRedisStatus,
     /// The endpoint's latest counters, with their arrival time.
     endpoint: Arc<Mutex<Option<(Instant, RedisEndpointStats)>>>,
@@ -74,7 +73,6 @@ impl HostRedisStatus {
     }
 }
 
-/// Returns this host's Redis credentials.
 pub fn credentials(node: &NodeConfig) -> RedisCredentials {
     let own = &node.sessions;
     RedisCredentials {

@@ -160,7 +160,6 @@ struct Address {
     holder: Option<usize>,
 }
 
-/// State of the liveness checker.
 pub(crate) struct LivenessChecker {
     limits: Limits,
     condition: Condition,

@@ -111,7 +111,6 @@ impl Server {
         }
     }
 
-    /// Whether this incarnation is still running.
     pub(crate) fn is_running(&self, incarnation: RedisIncarnation) -> bool {
         self.incarnation == incarnation && self.process.is_some()
     }

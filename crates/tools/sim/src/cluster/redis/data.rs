@@ -2,14 +2,14 @@
 //! `sessions/tests/stores/script_model.rs` checks it against a real server.
 
 use std::collections::BTreeMap;
-use twinsite_model::{RoomKey, Token, UpstreamName};
+use twinsite_model::{RoomKey, SessionToken, UpstreamName};
 use twinsite_rooms::{PinUpdate, RoomPin};
 
 /// A script call. Times are in milliseconds.
 #[derive(Debug, Clone)]
 pub(crate) struct Call {
     /// The node's session token.
-    pub(crate) token: Token,
+    pub(crate) token: SessionToken,
     /// The deadline on the server's clock; 0 means none.
     pub(crate) not_after: u64,
     pub(crate) what: ScriptCommand,
@@ -46,13 +46,25 @@ pub(crate) enum ScriptCommand {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
     Late,
-    Stale { seen: Token, known: Option<RoomPin> },
-    StaleBeat { seen: Token, now: u64 },
+    Stale {
+        seen: SessionToken,
+        known: Option<RoomPin>,
+    },
+    StaleBeat {
+        seen: SessionToken,
+        now: u64,
+    },
     New(RoomPin),
     Kept(RoomPin),
     Ask,
-    Confirmed { blank: bool, pins: Vec<RoomPin> },
-    Beaten { blank: bool, now: u64 },
+    Confirmed {
+        blank: bool,
+        pins: Vec<RoomPin>,
+    },
+    Beaten {
+        blank: bool,
+        now: u64,
+    },
     Replaced,
 }
 
@@ -79,10 +91,10 @@ pub(crate) struct ExpiringValue<T> {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Data {
     /// The newest token, and when the first one was written.
-    pub(crate) token: Option<(Token, u64)>,
+    pub(crate) token: Option<(SessionToken, u64)>,
     pub(crate) pins: BTreeMap<RoomKey, ExpiringValue<RoomPin>>,
     /// The presence keys of the nodes, with their tokens.
-    pub(crate) presence: BTreeMap<String, ExpiringValue<Token>>,
+    pub(crate) presence: BTreeMap<String, ExpiringValue<SessionToken>>,
     pub(crate) hashes: BTreeMap<String, ExpiringValue<BTreeMap<String, String>>>,
     pub(crate) omitted: DisabledScriptRules,
 }
@@ -168,7 +180,7 @@ impl Data {
         self.hashes.retain(|_, kept| now <= kept.until);
     }
 
-    fn accept(&mut self, token: Token, now: u64) {
+    fn accept(&mut self, token: SessionToken, now: u64) {
         match &mut self.token {
             None => self.token = Some((token, now)),
             Some((newest, _)) if token > *newest && !self.omitted.maximum => *newest = token,
@@ -248,6 +260,6 @@ impl Data {
 }
 
 /// Formats a token so that text order equals token order.
-pub(crate) fn sortable(token: Token) -> String {
+pub(crate) fn sortable(token: SessionToken) -> String {
     format!("{:020}.{:020}", token.generation.0, token.epoch.0)
 }

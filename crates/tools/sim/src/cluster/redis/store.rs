@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use twinsite_consensus::AsyncRuntime;
-use twinsite_model::{NodeId, RoomKey, Token, UpstreamName, WallTime};
+use twinsite_model::{NodeId, RoomKey, SessionToken, UpstreamName, WallTime};
 use twinsite_rooms::{
     BoxFuture, LoadCursor, NodeConnections, PinPage, PinStore, PinUpdate, PlaceRequest, Placement,
     RoomPin, StoreDownReason, StoreError, StoreRole, StoreStatus,
@@ -42,7 +42,7 @@ struct Link {
 struct LinkState {
     line: Option<RequestSender>,
     verdict: Option<StoreDownReason>,
-    asserted: Token,
+    asserted: SessionToken,
     /// The server's clock minus ours, in ms, as of the last beat.
     clock_offset: Option<i64>,
 }
@@ -204,7 +204,7 @@ impl Link {
         })
     }
 
-    async fn write(&self, token: Token, what: ScriptCommand) -> Result<Answer, StoreError> {
+    async fn write(&self, token: SessionToken, what: ScriptCommand) -> Result<Answer, StoreError> {
         let call = Call {
             token,
             not_after: self.not_after(),
@@ -217,7 +217,12 @@ impl Link {
         }
     }
 
-    async fn replace(&self, key: &str, token: Token, ttl: Duration) -> Result<(), StoreError> {
+    async fn replace(
+        &self,
+        key: &str,
+        token: SessionToken,
+        ttl: Duration,
+    ) -> Result<(), StoreError> {
         // The simulation never reads the entries.
         let what = ScriptCommand::Replace {
             key: key.to_owned(),
@@ -290,7 +295,7 @@ impl PinStore for SimStore {
     fn keep(
         &self,
         pins: Vec<PinUpdate>,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>> {
         Box::pin(async move {
@@ -328,7 +333,7 @@ impl PinStore for SimStore {
         })
     }
 
-    fn assert_token(&self, token: Token) {
+    fn assert_token(&self, token: SessionToken) {
         let mut kept = self.0.state();
         if token > kept.asserted {
             kept.asserted = token;
@@ -339,7 +344,7 @@ impl PinStore for SimStore {
     fn put_connections(
         &self,
         _counts: NodeConnections,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
@@ -351,7 +356,7 @@ impl PinStore for SimStore {
     fn put_drains(
         &self,
         _drains: BTreeMap<UpstreamName, WallTime>,
-        token: Token,
+        token: SessionToken,
         ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move { self.0.replace("drains", token, ttl).await })

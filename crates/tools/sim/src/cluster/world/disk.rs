@@ -14,9 +14,7 @@ const EVENTUALLY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DiskBehaviour {
-    /// Minimum duration of a sync.
     pub(crate) sync_min: Duration,
-    /// Maximum duration of a sync.
     pub(crate) sync_max: Duration,
     pub(crate) is_full: bool,
     /// Seeded bug: acknowledges writes before they are synced.
@@ -72,7 +70,6 @@ impl SimDisk {
         self.0.lock()
     }
 
-    /// Changes the disk's behaviour.
     pub(crate) fn set_health(&self, change: impl FnOnce(&mut DiskBehaviour)) {
         change(&mut self.state().health);
     }

@@ -16,7 +16,7 @@ use twinsite_announce::{
 };
 use twinsite_cluster_tasks::{InstanceClient, timing};
 use twinsite_consensus::AsyncRuntime;
-use twinsite_model::{ClusterSpec, NodeId, SiteName, Token, UpstreamName};
+use twinsite_model::{ClusterSpec, NodeId, SessionToken, SiteName, UpstreamName};
 
 /// Maximum wait for another process's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,7 +28,6 @@ const REPORT_DELAY_MAX: Duration = Duration::from_millis(10);
 const HURRY_FACTOR: u32 = 5;
 const HURRIED: u32 = 10;
 
-/// Record of one write by a node.
 #[derive(Debug)]
 pub(crate) struct WriteRecord {
     pub(crate) upstream: UpstreamName,
@@ -38,16 +37,16 @@ pub(crate) struct WriteRecord {
     /// Start of the delivery. A node can be frozen between its decision and the write.
     pub(crate) decided: TrueTime,
     /// The newest token stored with the file since it was last edited manually.
-    pub(crate) newest: Option<Token>,
+    pub(crate) newest: Option<SessionToken>,
     /// The newest token under which a node of the site had answered for the address before.
-    pub(crate) answered: Option<Token>,
+    pub(crate) answered: Option<SessionToken>,
 }
 
 #[derive(Debug)]
 struct File {
     site: SiteName,
     there: StoredAnnouncement,
-    newest: Option<Token>,
+    newest: Option<SessionToken>,
     lock: Arc<tokio::sync::Mutex<()>>,
 }
 

@@ -281,7 +281,6 @@ impl Net {
         self.links().nodes.contains_key(&node)
     }
 
-    /// Returns the current network conditions.
     pub(crate) fn conditions(&self) -> NetworkConditions {
         self.links().network_conditions
     }

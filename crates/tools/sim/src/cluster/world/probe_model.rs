@@ -229,12 +229,10 @@ impl ProbeModel {
         self.machines().sites.get(&node) == Some(site)
     }
 
-    /// Changes the health of upstreams.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Health)) {
         self.health.send_modify(change);
     }
 
-    /// Whether an upstream is healthy.
     pub(crate) fn is_healthy(&self, upstream: &UpstreamName) -> bool {
         self.health
             .borrow()

@@ -27,7 +27,6 @@ use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::writer::WriterOrders;
 use twinsite_model::{ClusterSpec, NodeName, State, Token};
 
-/// The handles of a running node.
 #[derive(Clone)]
 pub(crate) struct NodeHandles {
     pub(crate) context: Arc<SimContext>,

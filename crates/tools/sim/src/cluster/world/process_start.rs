@@ -18,7 +18,6 @@ use twinsite_cluster_tasks::RecoveryNote;
 use twinsite_consensus::RaftOptions;
 use twinsite_model::{ClusterSpec, Incarnation, SiteName};
 
-/// The inputs of a process start.
 #[derive(Clone)]
 pub(crate) struct ProcessStart {
     pub(crate) process: ProcessId,

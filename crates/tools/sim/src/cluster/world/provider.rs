@@ -25,7 +25,6 @@ pub(crate) struct ProviderBehaviour {
     pub(crate) way_max: Duration,
     /// Maximum time to connect. A call that is abandoned while connecting has no effect.
     pub(crate) connect_max: Duration,
-    /// Maximum duration of a task.
     pub(crate) task_max: Duration,
     /// Probability that a response is lost.
     pub(crate) lost: u32,
@@ -80,7 +79,6 @@ struct Address {
     under_way: BTreeMap<ProviderCallId, (Kernel, BootTime)>,
 }
 
-/// The effect of a finished task.
 #[derive(Debug, Clone, Copy)]
 enum TaskEffect {
     RoutedTo(NodeId),

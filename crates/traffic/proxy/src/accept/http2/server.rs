@@ -118,8 +118,7 @@ impl Http2Server {
         }
 
         while let Some((request, mut reply)) = ready!(connection.poll_accept(cx)).transpose()? {
-            // A permit counts the request against the node's limit. At a full node there may be
-            // none, and `admit` has then refused the request.
+            // At a full node there may be no permit, and `admit` has then refused the request.
             let Some(permit) = admit(&self.core, &self.context, request.headers(), &mut reply)
             else {
                 continue;

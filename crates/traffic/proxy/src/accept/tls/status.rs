@@ -3,7 +3,6 @@
 use super::preflight::validity_problem;
 use twinsite_model::WallTime;
 
-/// The state of a node's certificates.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificatesState {
     /// One entry per certificate of the specification, in its order.
@@ -48,7 +47,6 @@ impl CertificatesState {
     }
 }
 
-/// One certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateState {
     /// Its name in the specification, or its host names.

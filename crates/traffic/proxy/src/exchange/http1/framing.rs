@@ -27,7 +27,6 @@ pub(super) enum Framing {
     Ended,
 }
 
-/// The next item of a body.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BodyItem {
     Data(Bytes),

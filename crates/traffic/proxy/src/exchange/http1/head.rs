@@ -1,7 +1,7 @@
 //! Parses the response head (RFC 9112 section 4).
 
 use super::framing::{Framing, ProtocolViolation};
-use crate::exchange::headers::{is_hop_by_hop, named_in, tokens};
+use crate::exchange::headers::{elements, is_hop_by_hop, named_in};
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode, Version};
@@ -166,8 +166,9 @@ impl FramingHeaders {
                 self.is_chunked = true;
             }
             "connection" => {
-                let says =
-                    |wanted: &str| tokens(value).any(|token| token.eq_ignore_ascii_case(wanted));
+                let says = |wanted: &str| {
+                    elements(value).any(|element| element.eq_ignore_ascii_case(wanted))
+                };
                 self.closes |= says("close");
                 self.keeps_alive |= says("keep-alive");
                 self.named.extend(named_in(value));
@@ -213,7 +214,7 @@ impl FramingHeaders {
 
 /// Returns the `timeout` of a `Keep-Alive` header, less a margin for the travel times.
 fn idle_max(value: &HeaderValue) -> Option<Duration> {
-    let (_, seconds) = tokens(value)
+    let (_, seconds) = elements(value)
         .filter_map(|it| it.split_once('='))
         .find(|(name, _)| name.eq_ignore_ascii_case("timeout"))?;
     let timeout = Duration::from_secs(seconds.parse().ok()?);

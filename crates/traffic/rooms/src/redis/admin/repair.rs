@@ -20,7 +20,6 @@ enum FileState {
     Rewriting,
 }
 
-/// The repair of one server's file.
 #[derive(Debug, Default)]
 pub(super) struct FileRepair {
     incarnation: u64,

@@ -109,8 +109,7 @@ fn remove(name: &FloatingIpName, address: IpAddr) -> io::Result<bool> {
         // and its holder restores the rules.
         rule_set.commit(changes)?;
     }
-    // `rule_set` and `INSTALLED` are this process's records. Both may still list rules that another
-    // program has deleted.
+    // This process's records may still list rules that another program has deleted.
     rule_set.forget_address(&own_table, address);
     INSTALLED
         .lock()

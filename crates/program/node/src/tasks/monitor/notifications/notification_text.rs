@@ -261,7 +261,6 @@ pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<N
     }
 }
 
-/// Returns the notification for a trial that has failed.
 pub(super) fn of_trial(trial: &Trial) -> Option<Notification> {
     let Trial { by, failure, .. } = trial;
     let (urgency, title, next) = match trial.outcome? {

@@ -13,8 +13,7 @@ use twinsite_notify::NotificationUrgency;
 /// The topic of the message about a lost quorum. No leader can raise that alarm.
 pub(super) const NO_QUORUM: &str = "no-quorum";
 
-/// Returns the message of each raised alarm by its subject, a key that stays the same when the
-/// alarm's details change.
+/// Returns the message of each raised alarm by its subject.
 ///
 /// People get one message for each problem, and the messages that are `part_of` it go only to
 /// programs. Without a summary, people get a message for each alarm. Only the leader has a summary.
