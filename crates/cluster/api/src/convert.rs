@@ -18,8 +18,8 @@ pub use records::{
     availability_to_pb, headline_to_pb, outage_to_pb, problems_to_pb, quorum_loss_to_pb, trial,
 };
 pub use state::{
-    drill_record_to_pb, operation_to_pb, owner_to_pb, running_drill_to_pb, specs_to_pb,
-    state_to_pb, token, token_to_pb,
+    drill_record_to_pb, drill_with_report_to_pb, operation_to_pb, owner_to_pb, running_drill_to_pb,
+    specs_to_pb, state_to_pb, token, token_to_pb,
 };
 
 /// Error for a message that this client cannot interpret, because it is newer or malformed.

@@ -379,8 +379,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
 
         let timeout = self.options().read_timeout;
-        // Maximum age zero = ReadIndex; `true` = send heartbeats now rather than wait for the next
-        // round.
+        // A maximum age of zero gives Raft's ReadIndex. Its heartbeats go out at once, without
+        // waiting for the next round.
         let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout);
         match RT::timeout(2 * timeout, self.raft().get_read_linearizer(option)).await {
             Ok(Ok(linearizer)) => Ok(LogIndex(linearizer.read_log_id().log_id().index)),
@@ -442,7 +442,6 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.shared.published.applied_index()
     }
 
-    /// Subscribes to the Raft status.
     pub fn status(&self) -> watch::Receiver<RaftStatus> {
         self.shared.status.subscribe()
     }

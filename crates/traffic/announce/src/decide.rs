@@ -28,9 +28,8 @@ pub struct FloatingIpObservation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Announcement {
     pub address: IpAddr,
-    /// Version of the cluster state behind this decision. It grows with every owner change of any
-    /// floating IP, because the tokens of two addresses are not comparable. An announcement with an
-    /// older token never replaces this one.
+    /// The session token behind this decision, because the tokens of two addresses are not
+    /// comparable. An announcement with an older one never replaces this one.
     pub token: SessionToken,
 }
 

@@ -694,7 +694,7 @@ impl Exchange {
         tunnel.inherit_slot(self.guards.upstream.as_mut());
         tokio::task::spawn_local(tunnel.run(client, connection));
         // The body has no connection, because the tunnel has taken it.
-        headers::prepare_response(response.headers_mut(), true);
+        headers::prepare_response(response.headers_mut(), headers::Upgrade::Yes);
         Ok(UpstreamResult::Answered(UpstreamResponse {
             response,
             from: UpstreamBody::Http1(None),

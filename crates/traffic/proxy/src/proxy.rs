@@ -149,7 +149,7 @@ impl Proxy {
         // Each core has a channel on which it receives the connections that other threads accept
         // for it.
         let (cores, receivers) = Cores::new(core_count);
-        for (number, handed_over) in receivers.into_iter().enumerate() {
+        for (number, assigned) in receivers.into_iter().enumerate() {
             let config = WorkerConfig {
                 options: Arc::clone(&options),
                 rooms: Arc::clone(&rooms),
@@ -162,7 +162,7 @@ impl Proxy {
                 passwords: Arc::clone(&passwords),
                 listeners: listeners.pop().unwrap_or_default(),
                 own: Arc::clone(&own),
-                handed_over,
+                assigned,
                 cores: cores.clone(),
                 admission: Arc::clone(&admission),
                 number,

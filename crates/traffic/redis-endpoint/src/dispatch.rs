@@ -8,7 +8,7 @@
 use crate::commands::{CommandClass, LocalCommand, TransactionCommand};
 use crate::connection_commands::ClientSession;
 use crate::frame::{CommandArguments, Protocol, bulk};
-use crate::outbox::Outbox;
+use crate::outbox::{Flush, Outbox};
 use crate::queries::Query;
 use crate::refusals::is_temporary_refusal;
 use crate::request::{QueryReply, Request};
@@ -163,7 +163,7 @@ impl Dispatcher {
 
     pub(crate) fn answer(&self, answer: &[u8]) {
         self.outbox
-            .answer(self.outbox.reserve_places(1), answer, 1, false);
+            .answer(self.outbox.reserve_places(1), answer, 1, Flush::Now);
     }
 
     /// Answers a command with the text of an error.

@@ -19,6 +19,15 @@ const UNREAD_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
 /// Maximum size of a reply. A session has a few kilobytes.
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// When the outbox writes replies to the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flush {
+    Now,
+    /// With the rest of their batch, to save writes. The caller must follow with `Now`, or with
+    /// [`Outbox::flush`].
+    Later,
+}
+
 /// Delivers the replies to one client in the order of its commands, regardless of their order of
 /// arrival.
 #[derive(Default)]
@@ -117,10 +126,7 @@ impl Outbox {
 
     /// Adds the encoded replies to `commands` consecutive commands. `number` is the first one's
     /// sequence number from `reserve_places`. Each number must be answered exactly once.
-    ///
-    /// `more` lets the replies wait for the rest of their batch, to save writes. The caller must
-    /// then follow with a call without `more`, or with `flush`.
-    pub(crate) fn answer(&self, number: u64, answers: &[u8], commands: usize, more: bool) {
+    pub(crate) fn answer(&self, number: u64, answers: &[u8], commands: usize, flush: Flush) {
         let mut inner = self.0.borrow_mut();
         let inner = &mut *inner;
         if inner.has_left {
@@ -145,9 +151,9 @@ impl Outbox {
             inner.early_bytes += answers.len();
             inner.early.insert(number, (answers.into(), commands));
 
-            // An earlier call with `more` may have left replies in `out`. The batch ends here, so
-            // they must not wait any longer.
-            if !more {
+            // An earlier call with `Flush::Later` may have left replies in `out`. The batch ends
+            // here, so they must not wait any longer.
+            if flush == Flush::Now {
                 inner.flush();
             }
             return;
@@ -155,7 +161,7 @@ impl Outbox {
 
         inner.oldest += commands as u64;
         // Usually these are the only replies, so they can be written without a copy.
-        let writes_directly = inner.out.is_empty() && inner.early.is_empty() && !more;
+        let writes_directly = inner.out.is_empty() && inner.early.is_empty() && flush == Flush::Now;
         let written = if writes_directly {
             inner.write(answers)
         } else {
@@ -169,7 +175,7 @@ impl Outbox {
         // whole batch, unless too much has collected.
         if writes_directly {
             inner.wake();
-        } else if !more || inner.out.len() >= FLUSH_BYTES {
+        } else if flush == Flush::Now || inner.out.len() >= FLUSH_BYTES {
             inner.flush();
         }
     }
@@ -179,7 +185,6 @@ impl Outbox {
         self.0.borrow_mut().flush();
     }
 
-    /// Returns the number of unanswered commands.
     pub(crate) fn unanswered_commands(&self) -> u64 {
         let inner = self.0.borrow();
         inner.next - inner.oldest
@@ -265,13 +270,13 @@ mod tests {
         let outbox = Outbox::default();
         let numbers: Vec<_> = (0..4).map(|_| outbox.reserve_places(1)).collect();
         let taken = || String::from_utf8(outbox.0.borrow_mut().out.split().to_vec()).unwrap();
-        outbox.answer(numbers[2], b"c", 1, false);
-        outbox.answer(numbers[1], b"b", 1, false);
+        outbox.answer(numbers[2], b"c", 1, Flush::Now);
+        outbox.answer(numbers[1], b"b", 1, Flush::Now);
         assert_eq!((taken().as_str(), outbox.unanswered_commands()), ("", 4));
 
-        outbox.answer(numbers[0], b"a", 1, false);
+        outbox.answer(numbers[0], b"a", 1, Flush::Now);
         assert_eq!((taken().as_str(), outbox.unanswered_commands()), ("abc", 1));
-        outbox.answer(numbers[3], b"d", 1, false);
+        outbox.answer(numbers[3], b"d", 1, Flush::Now);
         assert_eq!(
             (
                 taken().as_str(),
@@ -286,10 +291,10 @@ mod tests {
     fn replies_to_a_disconnected_client_are_discarded() {
         let outbox = Outbox::default();
         let numbers: Vec<_> = (0..3).map(|_| outbox.reserve_places(1)).collect();
-        outbox.answer(numbers[1], b"b", 1, false);
+        outbox.answer(numbers[1], b"b", 1, Flush::Now);
         outbox.close();
-        outbox.answer(numbers[2], b"c", 1, false);
-        outbox.answer(numbers[0], b"a", 1, true);
+        outbox.answer(numbers[2], b"c", 1, Flush::Now);
+        outbox.answer(numbers[0], b"a", 1, Flush::Later);
         let inner = outbox.0.borrow();
         assert_eq!((inner.out.len(), inner.early.len()), (0, 0));
     }
@@ -305,7 +310,7 @@ mod tests {
                 (&reply[..], false),
                 (&reply[..1], true),
             ] {
-                outbox.answer(outbox.reserve_places(1), reply, 1, false);
+                outbox.answer(outbox.reserve_places(1), reply, 1, Flush::Now);
                 assert_eq!(outbox.0.borrow().has_left, has_left);
             }
         }

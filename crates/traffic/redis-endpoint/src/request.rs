@@ -3,7 +3,7 @@
 use crate::blocking::{BlockingCommand, BlockingSyntax};
 use crate::commands::only_reads;
 use crate::frame::{CommandArguments, Protocol, Scanner};
-use crate::outbox::Outbox;
+use crate::outbox::{Flush, Outbox};
 use crate::refusals::is_temporary_refusal;
 use bytes::{Buf, Bytes, BytesMut};
 use std::cell::OnceCell;
@@ -241,7 +241,7 @@ impl Request {
     pub(crate) fn finish(mut self, outcome: &Outcome<'_>) {
         for reply in &outcome.replies {
             if !self.takes_hidden_reply(reply) {
-                self.answer_some(reply, 1, false);
+                self.answer_some(reply, 1, Flush::Now);
             }
         }
     }
@@ -261,14 +261,13 @@ impl Request {
     /// Answers a single sent command in place of the server, whose reply is then discarded.
     pub(crate) fn answer_early(&mut self, answer: &[u8]) {
         if let Some((outbox, number)) = self.reply_to.take() {
-            outbox.answer(number, answer, 1, false);
+            outbox.answer(number, answer, 1, Flush::Now);
         }
     }
 
-    /// Delivers the replies to the next commands. `more` means that further replies of the same
-    /// batch follow.
+    /// Delivers the replies to the next commands.
     #[inline]
-    pub(crate) fn answer_some(&mut self, mut answers: &[u8], commands: usize, more: bool) {
+    pub(crate) fn answer_some(&mut self, mut answers: &[u8], commands: usize, flush: Flush) {
         if let RequestKind::Query(reply) = &self.kind {
             reply.get_or_init(|| answers.to_vec());
             answers = b"";
@@ -277,7 +276,12 @@ impl Request {
         self.commands -= commands;
         self.answered += commands;
         if let Some((outbox, number)) = &mut self.reply_to {
-            outbox.answer(*number, answers, commands, more || self.commands > 0);
+            let flush = if self.commands > 0 {
+                Flush::Later
+            } else {
+                flush
+            };
+            outbox.answer(*number, answers, commands, flush);
             *number += commands as u64;
         }
     }
@@ -292,7 +296,7 @@ impl Request {
 
     /// Gives every unanswered command the same reply.
     pub(crate) fn answer(mut self, answer: &[u8]) {
-        self.answer_some(&answer.repeat(self.commands), self.commands, false);
+        self.answer_some(&answer.repeat(self.commands), self.commands, Flush::Now);
     }
 
     /// Returns the unanswered remainder, for resending.

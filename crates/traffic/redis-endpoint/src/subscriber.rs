@@ -13,7 +13,7 @@ mod overlap;
 
 use crate::frame::{CommandArguments, Protocol, Scanner, command};
 use crate::handshake::{HandshakeOptions, handshake};
-use crate::outbox::{ANSWER_BYTES_MAX, Outbox};
+use crate::outbox::{ANSWER_BYTES_MAX, Flush, Outbox};
 use crate::refusals::is_temporary_refusal;
 use crate::route::Route;
 use crate::server_connection::{PAUSE_MAX, PAUSE_MIN};
@@ -31,7 +31,6 @@ use tokio::time::{interval, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use twinsite_rooms::{RedisStream, StoreDownReason};
 
-/// Polling interval for timeouts.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Silence after which the server is pinged.
 const PING_AFTER: Duration = Duration::from_secs(1);
@@ -121,9 +120,12 @@ impl Subscriber {
         let number = state.outbox.reserve_places(1);
         let mut subscriptions = state.subscriptions.borrow_mut();
         if names.is_empty() {
-            return state
-                .outbox
-                .answer(number, b"-ERR wrong number of arguments\r\n", 1, false);
+            return state.outbox.answer(
+                number,
+                b"-ERR wrong number of arguments\r\n",
+                1,
+                Flush::Now,
+            );
         }
 
         // If the server rejects the command, only these new names are removed again.
@@ -139,7 +141,7 @@ impl Subscriber {
                 number,
                 b"-ERR twinsite: too many subscriptions\r\n",
                 1,
-                false,
+                Flush::Now,
             );
         };
 
@@ -167,7 +169,7 @@ impl Subscriber {
             .remove(kind, &names, state.protocol.get());
         state
             .outbox
-            .answer(state.outbox.reserve_places(1), &reply, 1, false);
+            .answer(state.outbox.reserve_places(1), &reply, 1, Flush::Now);
         state.send(message);
         state.overlap.mirror(message);
     }
@@ -194,7 +196,8 @@ impl SubscriberState {
             .borrow_mut()
             .pop_front_if(|pending| is_ready(pending))
         {
-            self.outbox.answer(ready.number, &ready.reply, 1, false);
+            self.outbox
+                .answer(ready.number, &ready.reply, 1, Flush::Now);
         }
     }
 
@@ -353,9 +356,8 @@ impl SubscriberState {
 
     /// Handles the complete replies in `input`. Messages for ended subscriptions are dropped.
     ///
-    /// Each message takes one place. The `true` in `answer` makes the outbox collect the messages
-    /// for one write, so the caller must flush the outbox. A pong sets `is_restored`, because the
-    /// server has then answered the restoring commands.
+    /// Each message takes one place. The caller must flush the outbox. A pong sets `is_restored`,
+    /// because the server has then answered the restoring commands.
     fn relay_all(
         &self,
         input: &mut BytesMut,
@@ -373,7 +375,7 @@ impl SubscriberState {
                     // Only the first byte differs.
                     reply[0] = self.protocol.get().push();
                     self.outbox
-                        .answer(self.outbox.reserve_places(1), reply, 1, true);
+                        .answer(self.outbox.reserve_places(1), reply, 1, Flush::Later);
                 }
                 ServerReply::Pong(number) => {
                     *is_restored = true;
@@ -415,7 +417,7 @@ impl SubscriberState {
                 .borrow_mut()
                 .remove(rejected.kind, &[name], Protocol::Resp2);
         }
-        self.outbox.answer(rejected.number, error, 1, false);
+        self.outbox.answer(rejected.number, error, 1, Flush::Now);
     }
 }
 

@@ -79,7 +79,7 @@ pub fn state_to_pb(state: &State) -> v1::State {
         last_drill: state
             .drills
             .back()
-            .map(|drill| drill_record_to_pb(state, drill, false)),
+            .map(|drill| drill_record_to_pb(state, drill)),
         redis: spec
             .filter(|spec| !spec.redis.servers.is_empty())
             .map(|spec| redis_to_pb(state, spec)),
@@ -158,7 +158,6 @@ pub fn specs_to_pb(state: &State) -> v1::ListSpecsResponse {
     }
 }
 
-/// Converts a running drill.
 pub fn running_drill_to_pb(state: &State, drill: &RunningDrill) -> v1::Drill {
     let stop = drill.stop.clone();
     let (stopped_by, stop_reason) =
@@ -177,8 +176,16 @@ pub fn running_drill_to_pb(state: &State, drill: &RunningDrill) -> v1::Drill {
     }
 }
 
-/// Converts a finished drill, optionally with its report.
-pub fn drill_record_to_pb(state: &State, drill: &DrillRecord, with_report: bool) -> v1::Drill {
+/// Converts a finished drill, with its report.
+pub fn drill_with_report_to_pb(state: &State, drill: &DrillRecord) -> v1::Drill {
+    v1::Drill {
+        report_json: drill.summary.clone(),
+        ..drill_record_to_pb(state, drill)
+    }
+}
+
+/// Converts a finished drill, without its report.
+pub fn drill_record_to_pb(state: &State, drill: &DrillRecord) -> v1::Drill {
     v1::Drill {
         id: drill.id.0,
         name: drill.name.clone(),
@@ -188,11 +195,6 @@ pub fn drill_record_to_pb(state: &State, drill: &DrillRecord, with_report: bool)
         since_ms: drill.since.0,
         ended_ms: drill.ended.0,
         outcome: drill_outcome_to_pb(drill.outcome).into(),
-        report_json: if with_report {
-            drill.summary.clone()
-        } else {
-            String::new()
-        },
         ..v1::Drill::default()
     }
 }

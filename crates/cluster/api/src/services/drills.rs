@@ -3,7 +3,7 @@
 use super::context::{Context, floating_ip, invalid, page, role};
 use super::mutation::change_requests;
 use crate::backend::{DrillCall, DrillSource};
-use crate::convert::{drill_record_to_pb, running_drill_to_pb};
+use crate::convert::{drill_record_to_pb, drill_with_report_to_pb, running_drill_to_pb};
 use crate::error::{ApiError, ErrorReason};
 use crate::revocation::CallerAccess;
 use crate::v1;
@@ -100,7 +100,7 @@ impl DrillService for Service {
         let over = state
             .drills
             .iter()
-            .map(|drill| drill_record_to_pb(&state, drill, false));
+            .map(|drill| drill_record_to_pb(&state, drill));
         let running = state
             .drill
             .iter()
@@ -184,7 +184,7 @@ fn find_drill(state: &State, id: DrillId) -> Option<v1::Drill> {
         return Some(running_drill_to_pb(state, running));
     }
     let over = state.drills.iter().rev().find(|drill| is_meant(drill.id))?;
-    Some(drill_record_to_pb(state, over, true))
+    Some(drill_with_report_to_pb(state, over))
 }
 
 #[cfg(test)]

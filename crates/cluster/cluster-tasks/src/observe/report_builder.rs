@@ -190,9 +190,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
         context.writers.lock().add_to(&mut report);
 
         // Each meeting instance is listed with the media address that it announces, or as lacking a
-        // valid one. The token is a counter that grows with each change of any address's owner.
-        // `announced_token` is its value when this node last chose the address for the instances.
-        // So it shows which moves that choice has taken into account.
+        // valid one. The session token shows which moves this node's choice has taken into account.
         let token = *context.announced_token.lock();
         for (upstream, seen) in facts.announced {
             match seen {

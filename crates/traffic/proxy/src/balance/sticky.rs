@@ -151,7 +151,7 @@ impl Affinity {
 /// clients.
 pub(crate) fn withhold_if_public(headers: &mut HeaderMap) {
     let is_shared =
-        |token: &str| token.eq_ignore_ascii_case("public") || token.starts_with("s-maxage=");
+        |element: &str| element.eq_ignore_ascii_case("public") || element.starts_with("s-maxage=");
     let is_public = headers
         .get_all(header::CACHE_CONTROL)
         .iter()

@@ -42,7 +42,6 @@ pub(crate) fn elements(value: &HeaderValue) -> impl Iterator<Item = &str> {
         .filter(|element| !element.is_empty())
 }
 
-/// Removes hop-by-hop headers.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let mut names = named_in_connection(headers);
     names.extend(
@@ -108,18 +107,23 @@ pub(crate) fn size(headers: &HeaderMap) -> usize {
         .sum()
 }
 
-/// Formats an address as a header value.
 pub(crate) fn address(address: IpAddr) -> HeaderValue {
     // An address is always a valid header value.
     HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static("unknown"))
 }
 
+/// Whether a response switches its connection to another protocol.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Upgrade {
+    Yes,
+    No,
+}
+
 /// Prepares an upstream's response headers for the client.
-pub(crate) fn prepare_response(headers: &mut HeaderMap, is_upgrade: bool) {
-    let upgrade = if is_upgrade {
-        headers.get(header::UPGRADE).cloned()
-    } else {
-        None
+pub(crate) fn prepare_response(headers: &mut HeaderMap, upgrade: Upgrade) {
+    let protocol = match upgrade {
+        Upgrade::Yes => headers.get(header::UPGRADE).cloned(),
+        Upgrade::No => None,
     };
 
     // hyper sends only the trailers that `Trailer` announces, so that header must stay.
@@ -134,8 +138,8 @@ pub(crate) fn prepare_response(headers: &mut HeaderMap, is_upgrade: bool) {
         headers.remove(name);
     }
 
-    if let Some(upgrade) = upgrade {
-        headers.insert(header::UPGRADE, upgrade);
+    if let Some(protocol) = protocol {
+        headers.insert(header::UPGRADE, protocol);
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
     }
 }
@@ -197,7 +201,7 @@ pub(crate) mod tests {
             ("connection", "upgrade"),
             ("x-twinsite-token", "9.9"),
         ]);
-        prepare_response(&mut map, true);
+        prepare_response(&mut map, Upgrade::Yes);
         assert_eq!(
             map,
             headers(&[("upgrade", "websocket"), ("connection", "upgrade")])

@@ -161,7 +161,7 @@ impl Exchange {
             Ok(response) => {
                 let (mut head, body) = response.into_parts();
                 // `stream` counts the request on its connection for as long as the body lives.
-                headers::prepare_response(&mut head.headers, false);
+                headers::prepare_response(&mut head.headers, headers::Upgrade::No);
                 return Ok(UpstreamResponse {
                     response: Response::from_parts(head, ()),
                     from: UpstreamBody::Http2(body, stream),

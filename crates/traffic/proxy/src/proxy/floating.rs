@@ -106,7 +106,7 @@ impl Proxy {
             .inner
             .connections
             .track((client, server.port()), &group);
-        core.hand_over(AcceptedConnection {
+        core.assign(AcceptedConnection {
             stream,
             ends,
             role,

@@ -11,12 +11,20 @@ pub(crate) struct Host {
     authority: Option<Authority>,
     /// Length of the name at the start of `authority`, which has no user info.
     name_length: usize,
-    /// Whether the `Host` header already has the right value.
-    is_in_header: bool,
+    header: HostHeader,
+}
+
+/// What the upstream gets as `Host`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HostHeader {
+    /// The client's header, which has the right value.
+    Keep,
+    /// This host, because the client's header is missing or may differ.
+    Replace,
 }
 
 impl Host {
-    fn new(authority: Option<Authority>, is_in_header: bool) -> Self {
+    fn new(authority: Option<Authority>, header: HostHeader) -> Self {
         let text = authority.as_ref().map_or("", Authority::as_str).as_bytes();
         // The address of IPv6 stands in brackets, and has colons itself.
         let end = |wanted: u8| text.iter().position(|byte| *byte == wanted);
@@ -28,7 +36,7 @@ impl Host {
         Self {
             name_length: name_length.unwrap_or(text.len()),
             authority,
-            is_in_header,
+            header,
         }
     }
 
@@ -45,7 +53,10 @@ impl Host {
             host.with_port().strip_prefix(name)?,
         ]
         .concat();
-        Some(Self::new(Some(Authority::try_from(plain).ok()?), false))
+        Some(Self::new(
+            Some(Authority::try_from(plain).ok()?),
+            HostHeader::Replace,
+        ))
     }
 
     /// Takes the host from `:authority` or an absolute target, or else from the single `Host`
@@ -73,8 +84,7 @@ impl Host {
             return None;
         }
 
-        // An absolute target overrides the header. `false` makes the upstream get this host instead
-        // of the client's header.
+        // An absolute target overrides the header.
         if let Some(authority) = request.uri().authority() {
             let authority = match authority.as_str().rsplit_once('@') {
                 None => authority.clone(),
@@ -82,17 +92,22 @@ impl Host {
                 // not.
                 Some((_user_info, host)) => Authority::try_from(host).ok()?,
             };
-            return Some(Self::new(Some(authority), false));
+            return Some(Self::new(Some(authority), HostHeader::Replace));
         }
 
         // An empty header is valid, and so is none in HTTP/1.0. The host name is then empty.
         let Some(host_header) = host_header.filter(|host_header| !host_header.is_empty()) else {
-            return Some(Self::new(None, host_header.is_some()));
+            let header = if host_header.is_some() {
+                HostHeader::Keep
+            } else {
+                HostHeader::Replace
+            };
+            return Some(Self::new(None, header));
         };
 
         let authority = Authority::try_from(host_header.as_bytes()).ok()?;
         // User info is not allowed here, and other parsers might read it differently.
-        (!authority.as_str().contains('@')).then_some(Self::new(Some(authority), true))
+        (!authority.as_str().contains('@')).then_some(Self::new(Some(authority), HostHeader::Keep))
     }
 
     /// Takes the host from HTTP/2's `:authority`, which a `Host` header must not contradict (RFC
@@ -104,7 +119,7 @@ impl Host {
                 .eq_ignore_ascii_case(authority.as_str().as_bytes())
         });
         (agree && !authority.as_str().contains('@'))
-            .then(|| Self::new(Some(authority.clone()), false))
+            .then(|| Self::new(Some(authority.clone()), HostHeader::Replace))
     }
 
     /// Returns the host name without the port.
@@ -122,7 +137,7 @@ impl Host {
         // An authority is always a valid header value.
         let to_value =
             || HeaderValue::from_str(self.with_port()).unwrap_or(HeaderValue::from_static(""));
-        (!self.is_in_header).then(to_value)
+        (self.header == HostHeader::Replace).then(to_value)
     }
 }
 

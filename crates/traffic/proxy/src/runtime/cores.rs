@@ -18,7 +18,7 @@ const EXTRA_CONNECTIONS_MAX: u32 = 2;
 /// A handle for passing connections to a core.
 pub(crate) struct CoreHandle {
     pub(crate) number: usize,
-    handed_over: mpsc::UnboundedSender<AcceptedConnection>,
+    assigned: mpsc::UnboundedSender<AcceptedConnection>,
     /// Number of connections on the core.
     pub(crate) taken: Arc<AtomicU32>,
     /// The core's runtime, once it runs.
@@ -30,10 +30,10 @@ impl CoreHandle {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// Passes a connection to the core.
-    pub(crate) fn hand_over(&self, handed_over: AcceptedConnection) {
+    /// Passes a connection to the core, which serves it from then on.
+    pub(crate) fn assign(&self, connection: AcceptedConnection) {
         // A core ends only with the process.
-        let _ended = self.handed_over.send(handed_over);
+        let _ended = self.assigned.send(connection);
     }
 }
 
@@ -45,11 +45,11 @@ impl Cores {
     /// Creates `count` handles and the receiver for each core.
     pub(crate) fn new(count: usize) -> (Self, Vec<mpsc::UnboundedReceiver<AcceptedConnection>>) {
         let core = |number| {
-            let (handed_over, receiver) = mpsc::unbounded_channel();
+            let (assigned, receiver) = mpsc::unbounded_channel();
             (
                 CoreHandle {
                     number,
-                    handed_over,
+                    assigned,
                     taken: Arc::default(),
                     runtime: OnceLock::new(),
                 },

@@ -62,7 +62,7 @@ pub(crate) struct WorkerConfig {
     pub(crate) passwords: Arc<PasswordChecker>,
     pub(crate) listeners: Vec<(Scheme, std::net::TcpListener)>,
     pub(crate) own: Arc<Group>,
-    pub(crate) handed_over: mpsc::UnboundedReceiver<AcceptedConnection>,
+    pub(crate) assigned: mpsc::UnboundedReceiver<AcceptedConnection>,
     pub(crate) cores: Cores,
     pub(crate) admission: Arc<Admission>,
     /// Index of the core.
@@ -117,7 +117,7 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
         passwords,
         listeners,
         own,
-        handed_over,
+        assigned,
         cores,
         admission,
         number,
@@ -187,7 +187,7 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
     cores.set_runtime(number);
 
     // This is a task of its own, because waking the future of `block_on` costs a system call.
-    tokio::task::spawn_local(serve_handed_over(Rc::clone(&core), handed_over));
+    tokio::task::spawn_local(serve_assigned(Rc::clone(&core), assigned));
 
     let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
     loop {
@@ -206,10 +206,7 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
 
 /// Starts a task for each connection that this core receives from another core's listener, or from
 /// a listener of a floating IP. The sender has already admitted and counted the connection.
-async fn serve_handed_over(
-    core: Rc<Core>,
-    mut handed_over: mpsc::UnboundedReceiver<AcceptedConnection>,
-) {
+async fn serve_assigned(core: Rc<Core>, mut assigned: mpsc::UnboundedReceiver<AcceptedConnection>) {
     while let Some(AcceptedConnection {
         stream,
         ends,
@@ -218,7 +215,7 @@ async fn serve_handed_over(
         counted,
         permit,
         open,
-    }) = handed_over.recv().await
+    }) = assigned.recv().await
     {
         // The connection counts in its group and against the limits until this guard is dropped.
         let guard = ConnectionGuard {
@@ -317,7 +314,7 @@ impl CoreListener {
         // The socket must leave this core's runtime before another can register it.
         match stream.into_std() {
             Ok(stream) => {
-                core.hand_over(AcceptedConnection {
+                core.assign(AcceptedConnection {
                     stream,
                     ends,
                     role,

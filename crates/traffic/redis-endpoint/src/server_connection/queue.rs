@@ -5,6 +5,7 @@
 
 use crate::blocking::BlockingCommand;
 use crate::frame::Scanner;
+use crate::outbox::Flush;
 use crate::request::{Outcome, Request};
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeSet, VecDeque};
@@ -127,9 +128,13 @@ impl Queue {
             return;
         }
 
-        // Commands that a client sent together get their replies in one write: `more` makes the
-        // outbox hold these replies back.
-        let more = self.sent > 1 && self.requests[1].is_same_read(&self.requests[0]);
+        // Commands that a client sent together get their replies in one write.
+        let more_follow = self.sent > 1 && self.requests[1].is_same_read(&self.requests[0]);
+        let flush = if more_follow {
+            Flush::Later
+        } else {
+            Flush::Now
+        };
         let Some(request) = self.requests.front_mut() else {
             return;
         };
@@ -138,7 +143,7 @@ impl Queue {
             return;
         }
 
-        request.answer_some(answers, commands, more);
+        request.answer_some(answers, commands, flush);
         self.commands -= commands;
         if request.commands == 0 {
             self.sent -= 1;

@@ -22,7 +22,7 @@ use crate::clock::Lease;
 use crate::connection::ConnectionTuple;
 use crate::netlink::address::AddressHandle;
 use crate::netlink::interface_address::InterfaceAddress;
-use crate::netlink::neighbours::announce::{AddressAnnouncer, LinkWatch};
+use crate::netlink::neighbours::announce::{AddressAnnouncer, LinkWatch, SendPermission};
 use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::net::IpAddr;
@@ -128,8 +128,8 @@ impl FirewallRefresher {
     /// are the window's timeout, a wall-clock deadline in the rules, and the address's lifetime.
     /// Only tests disable any of them.
     ///
-    /// `earlier` lists the connections of former owners. After the address is unblocked, the
-    /// announcer makes their clients notice that those connections are gone.
+    /// After the address is unblocked, the announcer makes their clients notice that those
+    /// connections are gone.
     pub(crate) fn start(
         place: InterfaceBinding,
         layers: Layers,
@@ -382,17 +382,20 @@ impl Worker {
         // The number keeps late reports of this announcer from counting under a later lease.
         let holding_period = self.shared.reset_conflict();
 
-        // `Some(false)` pauses the announcer, and `None` ends it with the lease.
-        let is_unblocked = move || {
-            lease
-                .holds()
-                .then(|| shared.unblocked.load(Ordering::Acquire))
+        let permission = move || {
+            if !lease.holds() {
+                SendPermission::Ended
+            } else if shared.unblocked.load(Ordering::Acquire) {
+                SendPermission::Granted
+            } else {
+                SendPermission::Paused
+            }
         };
 
         let announcing = thread::Builder::new()
             .name("announcements".to_owned())
             .spawn(move || {
-                announcer.run(is_unblocked, earlier_connections, |foreign_host| {
+                announcer.run(permission, earlier_connections, |foreign_host| {
                     conflict_state.record_conflict(holding_period, foreign_host, ip);
                 });
             })?;

@@ -140,6 +140,16 @@ impl AnnouncementSchedule {
     }
 }
 
+/// Whether an announcer may send now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SendPermission {
+    Granted,
+    /// The address is blocked under a valid lease, as during a repair of the firewall rules.
+    Paused,
+    /// The lease has ended, and the announcer stops.
+    Ended,
+}
+
 /// Announces one address on one interface.
 pub(crate) struct AddressAnnouncer {
     address: IpAddr,
@@ -169,27 +179,30 @@ impl AddressAnnouncer {
     /// returns or changes, because switches and neighbours may have lost the address or know an old
     /// hardware address.
     ///
-    /// `is_unblocked` returns `Some(false)` while the address is blocked under a valid lease, as
-    /// during a repair of the firewall rules. Sending then pauses. `None` means that the lease has
-    /// ended, and stops the loop. `orphans` lists the connections to tickle. `report_conflict`
-    /// receives the other host that answers for the address, or `None` if there is none. A conflict
-    /// raises an alarm for the operator, and this host keeps the address.
+    /// `report_conflict` receives the other host that answers for the address, or `None` if there
+    /// is none. A conflict raises an alarm for the operator, and this host keeps the address.
     pub(crate) fn run(
         mut self,
-        is_unblocked: impl Fn() -> Option<bool>,
+        permission: impl Fn() -> SendPermission,
         orphans: StaleConnections,
         report_conflict: impl Fn(Option<HardwareAddress>),
     ) {
         let taken_over_at = Instant::now();
         let mut schedule = AnnouncementSchedule::starting_at(taken_over_at);
         let mut announced_at = taken_over_at;
-        let may_send = || is_unblocked() == Some(true);
+        let may_send = || permission() == SendPermission::Granted;
         let mut tickling = TickleSender::new(self.address, orphans);
         let mut detector = self
             .hardware
             .and_then(|hardware| self.open_detector(hardware));
 
-        while let Some(unblocked) = is_unblocked() {
+        loop {
+            let unblocked = match permission() {
+                SendPermission::Granted => true,
+                SendPermission::Paused => false,
+                SendPermission::Ended => break,
+            };
+
             if let Some(Interface {
                 index, hardware, ..
             }) = self.link.take_change()

@@ -67,7 +67,6 @@ pub enum Variable {
     Upstream,
 }
 
-/// Error for an invalid template.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
     /// `{` without `}`.
@@ -110,7 +109,6 @@ impl Template {
         })
     }
 
-    /// Calls `change` for each variable.
     pub fn change_variables(&mut self, mut change: impl FnMut(&mut Variable)) {
         for part in &mut self.parts {
             if let Part::Variable(variable) = part {
@@ -219,8 +217,8 @@ impl FromStr for Variable {
     type Err = TemplateError;
 
     /// Parses the text between a variable's braces. The name of a header or a query parameter must
-    /// be a valid header name. The route's validation checks later that `re.N` and `upstream` have
-    /// a value.
+    /// have only the bytes of an HTTP name. The route's validation checks later that `re.N` and
+    /// `upstream` have a value.
     fn from_str(name: &str) -> Result<Self, TemplateError> {
         let unknown = || TemplateError::Unknown(name.chars().take(64).collect());
         let is_http_name = |name: &&str| !name.is_empty() && name.bytes().all(is_http_name_byte);

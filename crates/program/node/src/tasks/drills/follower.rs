@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use twinsite_api::convert::drill_record_to_pb;
+use twinsite_api::convert::drill_with_report_to_pb;
 use twinsite_api::v1::{self, follow_drill_response::Message};
 use twinsite_api::{ApiError, Client, DrillUpdates, ErrorReason};
 use twinsite_cluster_tasks::timing;
@@ -52,8 +52,7 @@ async fn wait_for_end(drills: &DrillRunner, drill: DrillId) -> Result<v1::Drill,
     loop {
         let (state, mut changes) = shared.node.raft.subscribe();
         if let Some(record) = state.drills.iter().find(|record| record.id == drill) {
-            // `true` includes the report.
-            return Ok(drill_record_to_pb(&state, record, true));
+            return Ok(drill_with_report_to_pb(&state, record));
         }
         if state
             .drill

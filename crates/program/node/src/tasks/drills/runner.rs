@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use twinsite_api::convert::drill_record_to_pb;
+use twinsite_api::convert::drill_with_report_to_pb;
 use twinsite_api::v1::{self, run_drill_response::Message};
 use twinsite_api::{
     ApiError, CallerAccess, Client, ClientOptions, DrillCall, DrillMessages, DrillSource,
@@ -125,8 +125,8 @@ impl DrillRunner {
 
         let mut prepared = self.prepare(&call).await?;
         let to_leader = self.to_leader();
-        // The incarnation identifies this run of the node, so that the leader notices a restart of
-        // the runner. The request id lets the leader recognise a retry.
+        // The incarnation lets the leader notice a restart of the runner, and the request id a
+        // retry.
         let start = DrillStartRequest {
             name: prepared.scenario.name().to_owned(),
             person: caller.to_owned(),
@@ -482,7 +482,7 @@ async fn wait_for_record(shared: &NodeShared, ended: &EndedDrill) -> Option<v1::
             .drills
             .iter()
             .find(|record| record.id == ended.drill)?;
-        Some(drill_record_to_pb(&state, record, true))
+        Some(drill_with_report_to_pb(&state, record))
     };
 
     let wait = async {

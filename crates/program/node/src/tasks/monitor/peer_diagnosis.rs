@@ -201,10 +201,10 @@ fn reason(
         _ => None,
     });
 
-    // A TLS error is more informative than an unreachable node, and `false` sorts first.
-    let (node, mismatch) =
-        mismatches.min_by_key(|(_, mismatch)| matches!(mismatch, TlsProbeError::Unreachable(_)))?;
-    if !matches!(mismatch, TlsProbeError::Unreachable(_)) {
+    // A TLS error is more informative than an unreachable node.
+    let is_unreachable = |error: &TlsProbeError| matches!(error, TlsProbeError::Unreachable(_));
+    let (node, mismatch) = mismatches.min_by_key(|(_, mismatch)| is_unreachable(mismatch))?;
+    if !is_unreachable(mismatch) {
         return Some(mismatch.describe(node.name.as_str(), now));
     }
 
