@@ -168,6 +168,7 @@ impl Files {
 
     /// Writes all files that a new cluster needs, including the provider's credentials if there is
     /// a provider.
+    #[inline] // compiles the large TOML code in the commands, which need no optimisation
     pub(super) fn write(
         &self,
         layout: &Layout,
@@ -219,6 +220,7 @@ impl Files {
         Ok(())
     }
 
+    #[inline] // as `write`
     fn write_node(
         &self,
         layout: &Layout,
