@@ -368,7 +368,7 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>>
 /// Path of the service's Caddyfile in the repository.
 pub(crate) fn example(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../crates/core/caddyfile/examples")
+        .join("../deploy/example")
         .join(file)
 }
 

@@ -47,7 +47,7 @@ mod tests {
         #![proptest_config(config())]
 
         #[test]
-        fn fuzz_caddyfile(bytes in mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/examples"), "Caddyfile"))) {
+        fn fuzz_caddyfile(bytes in mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../deploy/example"), "Caddyfile"))) {
             check_document(&bytes);
         }
     }

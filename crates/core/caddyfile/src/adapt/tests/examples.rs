@@ -6,8 +6,8 @@ use crate::adapt_options::AdaptOptions;
 use std::fmt::Write;
 use twinsite_model::spec::{from_toml, validate};
 
-const MEETING: &str = include_str!("../../../examples/meeting.Caddyfile");
-const MEETING_HA: &str = include_str!("../../../examples/meeting-ha.Caddyfile");
+const MEETING: &str = include_str!("../../../../../../deploy/example/meeting.Caddyfile");
+const MEETING_HA: &str = include_str!("../../../../../../deploy/example/meeting-ha.Caddyfile");
 
 fn toml(adapted: &AdaptedConfig) -> String {
     let mut text = String::new();

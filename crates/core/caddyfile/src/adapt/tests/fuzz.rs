@@ -128,7 +128,7 @@ proptest! {
     #[test]
     fn fuzz_adapt(
         bytes in prop_oneof![
-            mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/examples"), "Caddyfile")),
+            mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../deploy/example"), "Caddyfile")),
             text(),
         ],
     ) {
