@@ -665,6 +665,28 @@ mod sample {
     }
 
     #[test]
+    fn the_examples_of_init_work_when_pasted_from_a_narrow_terminal() {
+        let mut help = Command::new(program());
+        help.args(["init", "--help"]).env("COLUMNS", "80");
+        let help = twinsite_tests::run_command(help).assert_success().out;
+        let (_, examples) = help.split_once("Examples:\n").unwrap();
+        let (examples, _) = examples.split_once("\n\n").unwrap();
+
+        let folder = tempfile::tempdir().unwrap();
+        let script = format!("twinsite() {{ \"$0\" \"$@\"; }}\n{examples}");
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-ec", &script])
+            .arg(program())
+            .current_dir(&folder);
+        twinsite_tests::run_command(shell).assert_success();
+
+        for cluster in ["shop", "db", "meet", "blog"] {
+            assert!(folder.path().join(cluster).join("cluster.toml").is_file());
+        }
+    }
+
+    #[test]
     fn every_command_has_help_with_examples() {
         let commands: [&[&str]; 30] = [
             &["demo"],

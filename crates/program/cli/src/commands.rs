@@ -12,6 +12,8 @@ mod deploy;
 #[cfg(test)]
 mod documented;
 mod drill;
+#[cfg(test)]
+mod help_examples;
 pub mod inspect;
 mod lab;
 mod manual;

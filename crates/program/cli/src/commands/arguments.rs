@@ -170,11 +170,16 @@ pub struct ReloadArguments {
 /// `check`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite check meet/cluster.toml                 a cluster.toml or node.toml, on any machine
-  twinsite check --config node.toml                a node's files and this host
-  twinsite check --config node.toml --network      once the other nodes are running
-  twinsite check --all                             from any machine, for the hosts of a running cluster
-  twinsite check --timing                          the timing profiles that a running cluster supports
+  # A cluster.toml or node.toml, on any machine
+  twinsite check meet/cluster.toml
+  # The files of a node, and this host
+  twinsite check --config node.toml
+  # Also the network, once the other nodes are running
+  twinsite check --config node.toml --network
+  # The hosts of a running cluster, from any machine
+  twinsite check --all
+  # The timing profiles that a running cluster supports
+  twinsite check --timing
   twinsite check --timing --profile region")]
 pub struct CheckArguments {
     /// A cluster.toml or node.toml to check; this needs neither the node's host nor a running

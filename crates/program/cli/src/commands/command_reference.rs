@@ -14,6 +14,11 @@ const HEAD: &str = "# Commands\n\n\
      [Files and exit codes](files.md) describes the client file, which most commands need.\n\n\
      | command | purpose |\n\
      |---|---|\n";
+/// The options that most commands have. The page describes them once.
+const COMMON_OPTIONS: [&str; 2] = ["client", "json"];
+/// A command whose common options have their usual meaning.
+const TYPICAL_COMMAND: &str = "status";
+const ARGUMENTS_HEAD: &str = "\n| argument | description |\n|---|---|\n";
 
 /// Joins the lines of a help text, for a cell of a table.
 fn cell(text: Option<&impl ToString>) -> String {
@@ -55,8 +60,19 @@ fn row(argument: &Arg) -> String {
     format!("| `{}` | {description} |\n", cell(Some(argument)))
 }
 
+/// Returns the rows that describe the common options.
+fn common_rows(root: &Command) -> Vec<String> {
+    let command = root.find_subcommand(TYPICAL_COMMAND).unwrap();
+
+    command
+        .get_arguments()
+        .filter(|argument| COMMON_OPTIONS.contains(&argument.get_long().unwrap_or_default()))
+        .map(row)
+        .collect()
+}
+
 /// Returns the section of a command, followed by those of its subcommands.
-fn section(command: &Command, parent: &str) -> String {
+fn section(command: &Command, parent: &str, common_rows: &[String]) -> String {
     let name = format!("{parent} {}", command.get_name());
     let level = "#".repeat(name.split(' ').count());
     let usage = command.clone().render_usage();
@@ -75,11 +91,21 @@ fn section(command: &Command, parent: &str) -> String {
     let is_listed = |argument: &&Arg| {
         !argument.is_hide_set() && !matches!(argument.get_action(), ArgAction::Help)
     };
-    let rows: String = command.get_arguments().filter(is_listed).map(row).collect();
-    if !rows.is_empty() {
-        text += &format!("\n| argument | description |\n|---|---|\n{rows}");
+    let (common, own): (Vec<_>, Vec<_>) = command
+        .get_arguments()
+        .filter(is_listed)
+        .partition(|argument| common_rows.contains(&row(argument)));
+
+    if !own.is_empty() {
+        text += ARGUMENTS_HEAD;
+        text.extend(own.into_iter().map(row));
     }
-    text.extend(visible(command).map(|inner| section(inner, &name)));
+    if !common.is_empty() {
+        let names: Vec<_> = common.into_iter().filter_map(Arg::get_long).collect();
+        text += &format!("\nCommon options: `--{}`.\n", names.join("`, `--"));
+    }
+
+    text.extend(visible(command).map(|inner| section(inner, &name, common_rows)));
     text
 }
 
@@ -99,8 +125,17 @@ fn the_manual_lists_every_command_with_its_options() {
         );
     }
 
-    page.extend(commands.iter().map(|command| section(command, "twinsite")));
+    let common_rows = common_rows(&root);
+    page += "\n## Common options\n\nEach command's section says which of these options it takes.\n";
+    page += ARGUMENTS_HEAD;
+    page += &common_rows.concat();
+
+    for command in &commands {
+        page += &section(command, "twinsite", &common_rows);
+    }
+
     for expected in [
+        "\nCommon options: `--client`, `--json`.\n",
         "\n### twinsite members add\n",
         "| `--profile <PROFILE>` |",
         "`region`, `wan`. Default: `wan` |",

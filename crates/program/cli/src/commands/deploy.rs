@@ -51,9 +51,12 @@ use wanted::WantedHost;
 /// `deploy`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite deploy --user root --package twinsite_0.18.0_amd64.deb    a new cluster, or an upgrade
-  twinsite deploy --plan                             list the differences, and change nothing
-  twinsite deploy                                    after editing files in meet/hosts
+  # A new cluster, or an upgrade
+  twinsite deploy --user root --package twinsite_0.18.0_amd64.deb
+  # List the differences, and change nothing
+  twinsite deploy --plan
+  # After editing files in meet/hosts
+  twinsite deploy
 
 The command runs `ssh` with the IP address of each node's `peer` in cluster.toml, so
 ~/.ssh/config applies. The user must be root, or have sudo without a password. The command checks

@@ -1,5 +1,6 @@
 //! Checks the manual against the program: its commands exist, and its sample output is current.
 
+use super::help_examples;
 use super::tree::CliArguments;
 use clap::{Command, CommandFactory};
 use std::fs;
@@ -88,26 +89,10 @@ fn commands_of_page(page: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the examples of a command and its subcommands, without their descriptions.
-fn examples(command: &Command) -> Vec<String> {
-    let help = command
-        .get_after_help()
-        .map(ToString::to_string)
-        .unwrap_or_default()
-        .replace("\\\n   ", "");
-    let own = help
-        .lines()
-        .filter(|line| line.starts_with("  twinsite "))
-        .filter_map(|line| line[2..].split("   ").next());
-    own.map(str::to_owned)
-        .chain(command.get_subcommands().flat_map(examples))
-        .collect()
-}
-
 #[test]
 fn every_documented_command_and_option_exists() {
     let mut root = CliArguments::command();
-    let mut lines = examples(&root);
+    let mut lines = help_examples::commands(&root);
     root.build();
     assert!(
         mistake(&root, "twinsite certify ada").is_some()
@@ -144,21 +129,5 @@ fn every_sample_of_output_is_part_of_its_snapshot() {
             snapshot.contains(lines),
             "copy these lines from {name}.snap again:{lines}"
         );
-    }
-}
-
-/// Help is wrapped at 110 columns. A wrapped example would fail when it is pasted into a shell.
-#[test]
-fn no_example_is_longer_than_a_line_of_help() {
-    let mut commands = vec![CliArguments::command()];
-    while let Some(command) = commands.pop() {
-        let help = command
-            .get_after_help()
-            .map(ToString::to_string)
-            .unwrap_or_default();
-        for line in help.lines().filter(|line| line.starts_with("  ")) {
-            assert!(line.chars().count() <= 110, "{line}");
-        }
-        commands.extend(command.get_subcommands().cloned());
     }
 }

@@ -130,7 +130,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         write(super::super::tree::CliArguments::command(), folder.path()).unwrap();
         let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).unwrap();
-        assert!(read("twinsite-init.1").contains(".EX\n  twinsite init \\-\\-site gra=10.1.0.1"));
+        assert!(read("twinsite-init.1").contains(".EX\n  # A web service"));
+        assert!(read("twinsite-init.1").contains("\n  twinsite init \\-\\-site gra=10.1.0.1"));
         assert!(read("twinsite-cluster.5").contains("\\fBfailovers_max\\fR (default: 2)"));
 
         let pages: Vec<_> = std::fs::read_dir(folder.path())

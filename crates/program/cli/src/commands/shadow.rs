@@ -11,7 +11,9 @@ use twinsite_node_config::config::read_cluster;
 /// `shadow`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite shadow cluster.toml                     until Ctrl-C, then a comparison
+  # Watch until Ctrl-C, and then print a comparison
+  twinsite shadow cluster.toml
+  # Watch for a week
   twinsite shadow cluster.toml --for 7d --json > shadow.jsonl
 
 If possible, run this command on the host of the future witness. A host counts as up if its

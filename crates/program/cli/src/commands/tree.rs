@@ -35,22 +35,26 @@ const HELP_TEMPLATE: &str = "{about}
 
 {usage-heading} {usage}
 
-Every day:
-  status       Show which node serves, what is wrong, and whether a failover is possible now
-  explain      Explain why a node has a floating IP, and which node would take over
-  console      Show the live status in a browser
+Get started:
+  demo         Run a whole cluster on this machine
+  init         Describe a new cluster, and create the files for its hosts
+  deploy       Install and start the cluster on its hosts, through SSH
+  status       Show which node serves, and whether a failover is possible now
   switchover   Move a floating IP away from a healthy node, for planned work
+
+Every day:
+  explain      Explain why a node has a floating IP, and which would take over
+  console      Show the live status in a browser
   failover     Move a floating IP away from an unhealthy node
   upstream     List, drain or undrain upstreams
   apply        Apply an edited cluster.toml to the running cluster
-  events       List the recent moves and outages
 
-Inspect:       top, watch, rto, support-bundle
+Inspect:       events, top, watch, rto, support-bundle
 Control:       pause, resume, abort, breaker, sessions, redis
 Configure:     spec, certificate, notify, render, adapt, schema
-Hosts:         init, deploy, check, members, invite, join, credentials
+Hosts:         check, members, invite, join, credentials
 Disasters:     backup, recover, restore
-Rehearse:      demo, drill, lab, shadow, simulate-provider, sim
+Rehearse:      drill, lab, shadow, simulate-provider, sim
 Services:      node, reload, guardian, redis-endpoint
 This program:  help, completion, --version{after-help}";
 
@@ -62,9 +66,7 @@ This program:  help, completion, --version{after-help}";
     max_term_width = 110,
     help_template = HELP_TEMPLATE,
     after_help = "Examples:
-  twinsite demo                            run a whole cluster on this machine
-  twinsite switchover --to sbg --plan      preview a planned move
-  twinsite help status                     explain a command
+  twinsite help switchover
 
 Exit codes:  0 success   1 refused or failed   2 invalid usage   3 no quorum
              4 no node responded   5 a drill's machine stalled: run it again"
@@ -115,8 +117,9 @@ pub enum CliCommand {
     Node(NodeArguments),
     /// Replace this host's running node with a new process, without closing connections
     #[command(after_help = "Examples:
-  systemctl reload twinsite-node          runs this command
   twinsite reload --config node.toml
+  # The service runs the same command
+  systemctl reload twinsite-node
 
 The node releases its floating IPs, and starts this twinsite executable as its new process. The
 old process runs until its connections have ended. If the new executable fails to start, the old
@@ -125,7 +128,8 @@ executable runs again.")]
     /// Run a node's guardian, which kills the node if it hangs and reports the node's exit to the
     /// cluster
     #[command(after_help = "Examples:
-  twinsite guardian --config /etc/twinsite/node.toml      the same file as its node
+  # The guardian reads the same file as its node
+  twinsite guardian --config /etc/twinsite/node.toml
 
 The service twinsite-guardian runs this command on every host. A node without a guardian holds no
 floating IP.")]
@@ -133,8 +137,10 @@ floating IP.")]
     /// Run the local Redis proxy for meeting servers; it keeps client connections open while Redis
     /// fails over
     #[command(after_help = "Examples:
-  twinsite redis-endpoint --config /etc/twinsite/node.toml      the same file as its node
-  redis-cli -p 6379 set a b                                     as a meeting server does")]
+  # The endpoint reads the same file as its node
+  twinsite redis-endpoint --config /etc/twinsite/node.toml
+  # Send a command, as a meeting server does
+  redis-cli -p 6379 set a b")]
     RedisEndpoint(NodeArguments),
     /// Show the floating IP owners, node and upstream health, and whether failover is possible now
     Status(StatusArguments),
@@ -143,7 +149,8 @@ floating IP.")]
     /// Show the cluster's live overview in the terminal
     #[command(after_help = "Examples:
   twinsite top
-  twinsite top | cat      print the overview once")]
+  # Print the overview once
+  twinsite top | cat")]
     Top(QueryArguments),
     /// Print the cluster's changes as they happen
     Watch(WatchArguments),
@@ -155,7 +162,8 @@ floating IP.")]
     /// Show the measured recovery times of failovers and switchovers, phase by phase
     #[command(after_help = "Examples:
   twinsite rto
-  twinsite rto --json | jq '.[] | select(.way == \"released\").handover.median_ms'")]
+  twinsite rto --json \\
+    | jq '.[] | select(.way == \"released\").handover.median_ms'")]
     Rto(QueryArguments),
     /// Explain why each floating IP is on its current owner, and whether it could fail over now
     Explain(ExplainArguments),

@@ -14,7 +14,7 @@ use twinsite_model::{
     ProviderCallOutcome, State, Token, WallTime,
 };
 
-/// Assumed time for a provider to reroute an address. OVH's moves take 20 to 90 s.
+/// Assumed time for a provider to reroute an address. The providers document up to about a minute.
 const ROUTING_TAKES: Duration = Duration::from_mins(1);
 
 /// Probe results from one location.

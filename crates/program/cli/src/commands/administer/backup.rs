@@ -15,7 +15,8 @@ use twinsite_model::PersonName;
 /// `backup`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite backup --folder meet                      after each change of the specification, or every night
+  # Run this after each change of the specification, or every night
+  twinsite backup --folder meet
 
 The command saves the cluster.toml that is in force, the revoked certificates and the removed
 nodes in the folder. It then tests `twinsite restore` on a temporary copy, and fails if the test
@@ -39,7 +40,9 @@ pub struct BackupArguments {
 /// `restore`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite restore --folder meet                     then run `twinsite deploy`
+  twinsite restore --folder meet
+  # Then start the restored cluster
+  twinsite deploy
 
 Use this command only if all hosts have lost their data. If a host still has its data,
 `twinsite recover` on that host loses fewer changes. The restored cluster gets the next

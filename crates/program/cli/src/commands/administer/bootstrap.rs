@@ -35,17 +35,31 @@ const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 /// `init`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite init --site gra=10.1.0.1,10.1.0.2 --site sbg=10.2.0.1,10.2.0.2 --witness wit=10.3.0.1 \\
+  # A web service on a network that the hosts share
+  twinsite init --cluster shop --service web \\
+    --site a=10.1.0.1 --site b=10.2.0.1 --witness c=10.3.0.1 \\
+    --instance a=10.1.0.1:3000 --instance b=10.2.0.1:3000 \\
+    --floating-ip 203.0.113.10 --interface eth0
+  # A database
+  twinsite init --cluster db --service tcp \\
+    --site a=10.1.0.1 --site b=10.1.0.2 --witness c=10.1.0.3 \\
+    --instance a=10.1.0.1:5432 --instance b=10.1.0.2:5432 \\
+    --floating-ip 10.1.0.10 --interface eth0
+  # edumeet with HTTPS, and two hosts at each site
+  twinsite init --site gra=10.1.0.1,10.1.0.2 --site sbg=10.2.0.1,10.2.0.2 \\
+    --witness wit=10.3.0.1 \\
     --instance gra=10.1.0.1:3443 --announce gra=192.0.2.10 \\
     --instance sbg=10.2.0.1:3443 --announce sbg=198.51.100.10 \\
     --floating-ip 203.0.113.10 --interface eth0 --https meet.example.org
-  twinsite init --site gra=10.1.0.1 --site sbg=10.2.0.1 --witness wit=10.3.0.1 --floating-ip 198.51.100.7 \\
-    --provider ovh --server gra=ns3000001.ip-203-0-113.eu --server sbg=ns3000002.ip-203-0-113.eu
-  twinsite init --cluster shop --service web --site a=10.1.0.1 --site b=10.2.0.1 --witness c=10.3.0.1 \\
-    --instance a=10.1.0.1:3000 --instance b=10.2.0.1:3000 --floating-ip 203.0.113.10 --interface eth0
-  twinsite init --cluster db --service tcp --site a=10.1.0.1 --site b=10.1.0.2 --witness c=10.1.0.3 \\
-    --instance a=10.1.0.1:5432 --instance b=10.1.0.2:5432 --floating-ip 10.1.0.10 --interface eth0
-  twinsite init --spec meet/cluster.toml             after editing the file
+  # Update the folder after you have edited its cluster.toml
+  twinsite init --spec meet/cluster.toml
+  # A web service at an address that OVH routes
+  twinsite init --cluster blog --service web \\
+    --site gra=10.1.0.1 --site sbg=10.2.0.1 --witness wit=10.3.0.1 \\
+    --instance gra=10.1.0.1:3000 --instance sbg=10.2.0.1:3000 \\
+    --floating-ip 198.51.100.7 --provider ovh \\
+    --server gra=ns3000001.ip-203-0-113.eu \\
+    --server sbg=ns3000002.ip-203-0-113.eu
 
 Run this command on your own machine, and then run `twinsite deploy`. Protect the folder, because
 its CA key can admit any node or user to the cluster. If you run `init` again, it updates each
@@ -189,8 +203,9 @@ pub struct InviteArguments {
 /// `join`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite join 10.1.0.1:7109/mB1d...                the command that `twinsite invite` prints
-  twinsite join 10.1.0.1:7109/mB1d... && systemctl enable --now twinsite-guardian twinsite-node")]
+  # Replace the token with the one that twinsite invite has printed
+  twinsite join 10.1.0.1:7109/mB1d...
+  systemctl enable --now twinsite-guardian twinsite-node")]
 pub struct JoinArguments {
     /// Single-use token printed by `twinsite invite`
     #[arg(value_name = "TOKEN")]

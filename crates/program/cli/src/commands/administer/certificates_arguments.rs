@@ -11,7 +11,8 @@ pub enum CertificatesCommand {
     /// List certificates that nodes use, that the cluster folder issued, or that were withdrawn
     #[command(after_help = "Examples:
   twinsite credentials list
-  twinsite credentials list --folder meet         include user certificates from the cluster folder")]
+  # Include user certificates from the cluster folder
+  twinsite credentials list --folder meet")]
     List(CertificateListArguments),
     /// Issue a client certificate for a user or program, as viewer, operator or admin
     Issue(CertifyArguments),
@@ -38,7 +39,9 @@ pub struct CertificateListArguments {
 /// `credentials renew`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite credentials renew --folder meet          all nodes and users
+  # All nodes and users
+  twinsite credentials renew --folder meet
+  # One node and one user
   twinsite credentials renew gra-1 ada --folder meet
 
 Run this command on the machine with the cluster folder. The CA key never leaves that machine.
@@ -66,8 +69,9 @@ pub struct RenewArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite credentials withdraw ada --reason 'stolen laptop'
-  twinsite credentials list --folder meet           shows serial numbers
-  twinsite credentials withdraw 4f1c09ab...         only this certificate
+  # Look up a serial number, and withdraw only that certificate
+  twinsite credentials list --folder meet
+  twinsite credentials withdraw 4f1c09ab...
 
 This cannot be undone. A person gets a new certificate from `twinsite credentials issue`, and a node from
 `twinsite credentials renew NAME`.")]
@@ -95,7 +99,8 @@ pub struct WithdrawArguments {
 /// `credentials install`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite credentials install                      as root, after copying files to /etc/twinsite/credentials
+  # As root, after copying files to /etc/twinsite/credentials
+  twinsite credentials install
 
 systemd passes credentials to a service only at start-up. This command loads newer ones without a restart.")]
 pub struct InstallArguments {
@@ -107,9 +112,12 @@ pub struct InstallArguments {
 /// `credentials issue`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite credentials issue eva --role viewer --folder meet     has read-only access
-  twinsite credentials issue ada --role operator --folder meet   may move addresses, drain, pause, rehearse
-  twinsite credentials issue bob --role admin --folder meet      may also change specification and members
+  # A viewer has read-only access
+  twinsite credentials issue eva --role viewer --folder meet
+  # An operator may move addresses, drain, pause and rehearse
+  twinsite credentials issue ada --role operator --folder meet
+  # An admin may also change the specification and the members
+  twinsite credentials issue bob --role admin --folder meet
 
 Give the printed folder to the user, who passes `--client FOLDER/client.toml` to every command.")]
 pub struct CertifyArguments {

@@ -42,7 +42,8 @@ pub enum ServerCertificateCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite certificate renew meet.example.org
-  twinsite certificate renew --no-wait             all certificates")]
+  # All certificates
+  twinsite certificate renew --no-wait")]
 pub struct RenewalArguments {
     /// Connection options
     #[command(flatten)]

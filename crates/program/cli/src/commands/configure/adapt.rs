@@ -22,10 +22,13 @@ use twinsite_node_config::config::read_cluster;
 /// `adapt`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite adapt Caddyfile --site gra                         print the upstreams and routes
-  twinsite adapt Caddyfile --cluster cluster.toml > new.toml  replace those in cluster.toml
-  twinsite adapt Caddyfile --cluster cluster.toml --upstream-site meet-7:3443=sbg
+  # Print the upstreams and routes
+  twinsite adapt Caddyfile --site gra
   DOMAIN=meet.example.org twinsite adapt Caddyfile --site gra
+  # Replace the upstreams and routes of cluster.toml
+  twinsite adapt Caddyfile --cluster cluster.toml > new.toml
+  twinsite adapt Caddyfile --cluster cluster.toml \\
+    --upstream-site meet-7:3443=sbg
 
 Each upstream's site comes from `--upstream-site`, else from a cluster site whose name starts its host name
 (`gra-1:3443` is at `gra`), else from `--site`. An unsupported feature is an error, and no output is
@@ -383,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_caddyfile_replaces_the_upstreams_and_routes_of_a_cluster() {
-        let text = include_str!("../../../../../core/caddyfile/examples/meeting-ha.Caddyfile");
+        let text = include_str!("../../../../../../deploy/example/meeting-ha.Caddyfile");
         let mut cluster = spec::from_toml(include_str!(
             "../../../../../../deploy/example/cluster.toml"
         ))

@@ -6,12 +6,29 @@ use serde_json::Value;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{Profile, Timing};
 
+/// The tables of `cluster.toml` that every cluster has. The reference begins with them.
+const FIRST_TABLES: [&str; 5] = ["site", "node", "upstream", "floating_ip", "route"];
+
 /// A TOML table and its keys.
 struct KeyTable {
     /// Header, such as `[[route]]`. Empty for the top level.
     header: String,
     description: String,
     keys: Vec<KeyEntry>,
+}
+
+impl KeyTable {
+    /// Returns the place of this table's outermost table in [`FIRST_TABLES`], or the place behind
+    /// them all.
+    fn rank(&self) -> usize {
+        let path = self.header.trim_matches(['[', ']']);
+        let outermost = path.split('.').next().unwrap_or(path);
+
+        FIRST_TABLES
+            .iter()
+            .position(|name| *name == outermost)
+            .unwrap_or(FIRST_TABLES.len())
+    }
 }
 
 struct KeyEntry {
@@ -148,6 +165,9 @@ fn tables(schema: &Value) -> Vec<KeyTable> {
         keys: Vec::new(),
     };
     collect(schema, top, "", schema, &mut tables);
+
+    // The sort is stable, so each table stays before the tables inside it.
+    tables[1..].sort_by_key(KeyTable::rank);
     tables
 }
 
@@ -188,12 +208,23 @@ mod tests {
     use super::*;
     use crate::commands::configure::schema::configuration_files;
 
+    const SMALL_CLUSTER: &str = include_str!("../../../../../../deploy/example/small-cluster.toml");
+
     fn markdown() -> String {
-        let mut page = "# Configuration keys\n\n\
-             Generated from `twinsite schema`. The same text is in `man 5 twinsite-cluster` and \
-             `man 5 twinsite-node`.\n\
-             Durations are strings such as `\"800ms\"` or `\"1h\"`.\n"
-            .to_owned();
+        let first_tables = FIRST_TABLES.map(|name| format!("[`{name}`](#{name})"));
+        let mut page = format!(
+            "# Configuration keys\n\n\
+             This is a whole `cluster.toml` for a web service on three hosts. `twinsite init` \
+             writes such a file for you.\n\n\
+             ```toml\n{SMALL_CLUSTER}```\n\n\
+             The file has five main tables: {}.\n\
+             This page describes them first, then the other tables in alphabetical order, and then \
+             each host's [`node.toml`](#nodetoml).\n\n\
+             The page is generated from `twinsite schema`. The same keys are in \
+             `man 5 twinsite-cluster` and `man 5 twinsite-node`.\n\
+             Durations are strings such as `\"800ms\"` or `\"1h\"`.\n",
+            first_tables.join(", ")
+        );
 
         for (file, schema) in configuration_files() {
             for table in tables(schema.as_value()) {
@@ -226,6 +257,14 @@ mod tests {
             }
         }
         page
+    }
+
+    #[test]
+    fn the_small_cluster_is_valid_and_in_the_readme() {
+        twinsite_model::spec::from_toml(SMALL_CLUSTER).unwrap();
+
+        let readme = include_str!("../../../../../../README.md");
+        assert!(readme.contains(SMALL_CLUSTER));
     }
 
     #[test]

@@ -18,7 +18,8 @@ pub enum DrillCommand {
     #[command(after_help = "Examples:
   twinsite drill check scenarios/*.toml
   twinsite drill check my.toml --json
-  twinsite schema scenario > scenario.schema.json      for validation and completion in editors
+  # For validation and completion in editors
+  twinsite schema scenario > scenario.schema.json
 
 The exit code is 2 if a file is invalid.")]
     Check(CheckFilesArguments),
@@ -38,8 +39,9 @@ Without --live, this aborts the drill on this machine and waits until it has end
     /// List saved drill reports
     #[command(after_help = "Examples:
   twinsite drill history
-  twinsite drill history --live                  drills recorded by the live cluster
-  twinsite drill history --json | jq '.[] | select(.verdict != \"pass\") | .id'")]
+  twinsite drill history --json | jq '.[] | select(.verdict != \"pass\") | .id'
+  # Drills recorded by the live cluster
+  twinsite drill history --live")]
     History(HistoryArguments),
     /// Show a saved drill report
     Report(ReportArguments),
@@ -145,10 +147,13 @@ pub struct OutcomeArguments {
 /// `drill run`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  sudo twinsite drill run scenarios/site-loss.toml
+  # Run a built-in scenario in a test cluster
+  twinsite drill list
+  sudo twinsite drill run site-loss
   twinsite drill run owner-frozen --no-lab --runs 20
-  twinsite drill run switchover --profile wan --junit junit.xml --html report.html
-  twinsite drill list                              list the built-in scenarios
+  twinsite drill run switchover --profile wan \\
+    --junit junit.xml --html report.html
+  # Rehearse on the live cluster
   twinsite drill run switchover-and-back --live --plan
   twinsite drill run switchover-and-back --live
   twinsite drill run my-drill.toml --live --on wit-1
@@ -300,8 +305,10 @@ impl ReportArguments {
 #[command(after_help = "Examples:
   twinsite drill report
   twinsite drill report --format html -o report.html
-  twinsite drill report 20261128T104421Z-site-loss --format json | jq .runs[].gap_ms
-  twinsite drill report 1234 --live                from the live cluster's records")]
+  twinsite drill report 20261128T104421Z-site-loss --format json \\
+    | jq '.runs[].gap_ms'
+  # From the records of the live cluster
+  twinsite drill report 1234 --live")]
 pub struct ReportArguments {
     /// Report id from `drill history` [default: the newest]
     pub id: Option<String>,

@@ -33,7 +33,9 @@ const LOG_LINES: &str = "20000";
 /// `support-bundle`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite support-bundle                          writes ./meet-gra-1-1766088000.tar.gz
+  # Write a file such as ./meet-gra-1-1766088000.tar.gz
+  twinsite support-bundle
+  # Write the file to another folder
   twinsite support-bundle --config node.toml --out /tmp
 
 Run this command as root on each affected host. Review the bundle before you send it, because the

@@ -18,7 +18,8 @@ use twinsite_console::ConsoleServer;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite console
-  twinsite console --port 7104 --no-open      on a server; connect with ssh -L 7104:127.0.0.1:7104
+  # On a server; connect with ssh -L 7104:127.0.0.1:7104
+  twinsite console --port 7104 --no-open
 
 The printed URL contains a secret. Anyone who can open that URL has the rights of your
 certificate until the command ends.")]

@@ -18,7 +18,8 @@ pub enum LabCommand {
     /// Show the lab's processes, its links, and the hosts that have the floating IP
     #[command(after_help = "Examples:
   twinsite lab status
-  twinsite lab status --json | jq '.hosts[].processes[] | select(.state != \"running\")'
+  twinsite lab status --json \\
+    | jq '.hosts[].processes[] | select(.state != \"running\")'
 
 The exit code is 4 if there is no lab, or if its supervisor process has exited.")]
     Status(LabQueryArguments),
@@ -68,9 +69,11 @@ pub struct LabQueryArguments {
   twinsite lab up
   twinsite lab up --profile lan --name fast
   twinsite lab up --ipv6
-  twinsite lab up --https --managed-redis                  rehearse logins
   twinsite lab up --foreground
-  twinsite lab up --meeting-program 'node meeting.mjs'     rehearse with your own server
+  # Rehearse logins
+  twinsite lab up --https --managed-redis
+  # Rehearse with your own server
+  twinsite lab up --meeting-program 'node meeting.mjs'
 
 The --meeting-program runs once per instance, on that instance's host, with these options appended:
   --exit-with-stdin --listen ADDRESS:PORT --name NAME --announced-file FILE --answers-file FILE
@@ -181,8 +184,11 @@ pub struct ShellArguments {
 #[command(after_help = "Examples:
   twinsite lab link gra sbg --delay 30ms --jitter 5ms
   twinsite lab link gra sbg --loss 20
-  twinsite lab link sbg gra --rate 125000                  1 Mbit/s
-  twinsite lab link gra wit --cut                          the reverse direction stays open
+  # Limit the link to 1 Mbit/s
+  twinsite lab link sbg gra --rate 125000
+  # Cut one direction; the reverse direction stays open
+  twinsite lab link gra wit --cut
+  # Repair one link, or all links
   twinsite lab link gra wit --heal
   twinsite lab link --heal --all
 
@@ -249,7 +255,8 @@ impl ShapeArguments {
   twinsite lab cut gra-1
   twinsite lab cut gra-1 --fault no-carrier
   twinsite lab cut gra-1 --heal
-  twinsite lab link --heal --all                           all hosts and links")]
+  # Repair all hosts and links
+  twinsite lab link --heal --all")]
 pub struct CutArguments {
     /// Host name, as shown by `lab status`
     pub host: String,

@@ -9,10 +9,13 @@ use twinsite_provider_simulator::{Status, TimeScale};
 /// `simulate-provider`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite simulate-provider ovh                           run the example and print the node settings
+  # Run the example, and print the settings for the nodes
+  twinsite simulate-provider ovh
+  # Run your own configuration
   twinsite simulate-provider ovh --print-config > simulator.toml
   twinsite simulate-provider ovh --config simulator.toml --time-scale 10
-  twinsite simulate-provider status                        in another terminal: routes, tasks, faults
+  # In another terminal: show the routes, tasks and faults, and add a fault
+  twinsite simulate-provider status
   twinsite simulate-provider fault add down for=10m")]
 pub struct SimulateProviderArguments {
     /// Folder with the simulator's client files, through which the other subcommands reach it
@@ -31,8 +34,10 @@ pub enum SimulateProviderCommand {
     #[command(after_help = "Examples:
   twinsite simulate-provider ovh
   twinsite simulate-provider ovh --print-config > simulator.toml
-  twinsite simulate-provider ovh --config simulator.toml --time-scale 10 --seed 7
-  sudo twinsite lab shell clients -- twinsite simulate-provider ovh --config simulator.toml
+  twinsite simulate-provider ovh --config simulator.toml \\
+    --time-scale 10 --seed 7
+  sudo twinsite lab shell clients -- \\
+    twinsite simulate-provider ovh --config simulator.toml
 
 Like OVH, the simulator rejects a wrong signature, too much clock skew, unknown fields, illegal
 destinations and missing permissions. A simulated move takes 20 to 90 seconds. If a [[server]]
@@ -41,7 +46,8 @@ has `via`, the simulator sets real kernel routes to that address, which needs ro
     /// Simulate the Hetzner Robot API until Ctrl-C
     #[command(after_help = "Examples:
   twinsite simulate-provider hetzner-robot
-  twinsite simulate-provider hetzner-robot --config simulator.toml --time-scale 10
+  twinsite simulate-provider hetzner-robot --config simulator.toml \\
+    --time-scale 10
 
 As at Hetzner, a move call returns once the address is routed, and the limit is 50 moves per hour.
 --time-scale speeds up moves, but does not shorten that hour.")]
@@ -49,7 +55,8 @@ As at Hetzner, a move call returns once the address is routed, and the limit is 
     /// Show the routing of addresses, the tasks and the injected faults
     #[command(after_help = "Examples:
   twinsite simulate-provider status
-  twinsite simulate-provider status --json | jq '.tasks[] | select(.status == \"doing\")'")]
+  twinsite simulate-provider status --json \\
+    | jq '.tasks[] | select(.status == \"doing\")'")]
     Status {
         /// Print JSON
         #[arg(long)]
@@ -66,8 +73,10 @@ As at Hetzner, a move call returns once the address is routed, and the limit is 
     Heal(ClearFaultArguments),
     /// End a stuck task, as the provider's support would
     #[command(after_help = "Examples:
-  twinsite simulate-provider end-task 100000001            cancelled
-  twinsite simulate-provider end-task 100000001 done       routes the address first")]
+  # Cancel the task
+  twinsite simulate-provider end-task 100000001
+  # Route the address, and complete the task
+  twinsite simulate-provider end-task 100000001 done")]
     EndTask {
         /// Task number, as shown by `status`
         task: u64,
@@ -100,8 +109,10 @@ pub struct AddFaultArguments {
 /// `simulate-provider fault clear`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite simulate-provider fault clear                   all
-  twinsite simulate-provider fault clear 3                 one fault, by its number in `status`")]
+  # All faults
+  twinsite simulate-provider fault clear
+  # One fault, by its number in the status
+  twinsite simulate-provider fault clear 3")]
 pub struct ClearFaultArguments {
     /// Number of the fault, as shown by `status` [default: all]
     pub number: Option<u64>,
@@ -127,9 +138,11 @@ const FAULT_KINDS: &str = "Kinds:
 Every kind accepts after=5m (delay until it starts) and for=10m (duration).
 
 Examples:
-  twinsite simulate-provider fault add unreachable from=10.88.1.0/24 for=10m      for one site only
   twinsite simulate-provider fault add task-ends how=ovh-error percent=10
-  twinsite simulate-provider fault add task-ends how=late percent=5 delay=3m..10m";
+  twinsite simulate-provider fault add task-ends how=late percent=5 \\
+    delay=3m..10m
+  # Only for the callers at one site
+  twinsite simulate-provider fault add unreachable from=10.88.1.0/24 for=10m";
 
 /// `simulate-provider ovh` and `hetzner-robot`.
 #[derive(Debug, Args)]

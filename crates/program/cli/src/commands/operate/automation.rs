@@ -49,7 +49,8 @@ pub(crate) async fn breaker(command: &BreakerCommand) -> Result<Exit, CliError> 
 pub enum BreakerCommand {
     /// Reset the count of automatic failovers, so that the breaker blocks no move
     #[command(after_help = "Examples:
-  twinsite events                                  shows the moves that opened the breaker
+  # Look at the moves that opened the breaker, and then reset it
+  twinsite events
   twinsite breaker reset
 
 The breaker opens after `policy.failovers_max` automatic failovers within

@@ -114,8 +114,10 @@ pub struct WaitArguments {
 /// `members add`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite members add --site gra --address 10.1.0.2 --listen 10.1.0.9     the new host fetches its files
-  twinsite members add node.toml     a file with one [[node]] table as in cluster.toml
+  # The new host fetches its files
+  twinsite members add --site gra --address 10.1.0.2 --listen 10.1.0.9
+  # A file with one [[node]] table as in cluster.toml
+  twinsite members add node.toml
 
 With --site, run this command on the machine with the cluster folder. The new node gets the next
 free id and name. Its kind, ports, notifications and secrets are copied from another node of its
@@ -170,8 +172,10 @@ pub struct RemoveArguments {
 /// `members replace`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite members replace gra-1 --folder meet --listen 10.1.0.9       the new host fetches its files
-  twinsite members replace gra-1 --folder meet --address 10.1.0.7      the new host has another address
+  # The new host fetches its files
+  twinsite members replace gra-1 --folder meet --listen 10.1.0.9
+  # The new host has another address
+  twinsite members replace gra-1 --folder meet --address 10.1.0.7
 
 Run this command on the machine with the cluster folder. The new host needs the package and an
 empty /var/lib/twinsite. After an interruption, run the same command again to resume.")]

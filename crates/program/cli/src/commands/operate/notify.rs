@@ -22,8 +22,10 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 pub enum NotifyCommand {
     /// Send a test notification to every target in `[notify]`
     #[command(after_help = "Examples:
-  twinsite notify test --all                     every running node sends through each of its targets
-  twinsite notify test --config node.toml        this host sends; run it as root
+  # Every running node sends through each of its targets
+  twinsite notify test --all
+  # This host sends; run it as root
+  twinsite notify test --config node.toml
 
 Without an option, the command tests this host if this host has a node. Otherwise the command
 tests all hosts. The exit code is 1 if a delivery fails.")]

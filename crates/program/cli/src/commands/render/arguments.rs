@@ -9,18 +9,22 @@ pub enum RenderCommand {
     /// Generate the meeting server's config.js for one instance, with its own ports and an
     /// announcedIp that changes without a restart
     #[command(after_help = "Examples:
-  twinsite render config-js gra-meet-1 --config /etc/twinsite/node.toml > config.js
+  twinsite render config-js gra-meet-1 --config /etc/twinsite/node.toml \\
+    > config.js
   twinsite render config-js gra-meet-1 --cluster cluster.toml")]
     ConfigJs(RenderHostArguments),
     /// Generate nftables rules for a node's or instance's host that close the cluster's internal
     /// ports to outsiders
     #[command(after_help = "Examples:
-  twinsite render firewall | nft -f -      (on a host; the unit twinsite-firewall does this at boot)
+  # On a host; the unit twinsite-firewall does this at boot
+  twinsite render firewall | nft -f -
+  # For the host of an upstream
   twinsite render firewall gra-meet-1 --output /etc/nftables.d")]
     Firewall(FirewallArguments),
     /// Generate systemd units for a node and its guardian, or for an instance
     #[command(after_help = "Examples:
-  twinsite render systemd gra-1 --config /etc/twinsite/node.toml --output /etc/systemd/system
+  twinsite render systemd gra-1 --config /etc/twinsite/node.toml \\
+    --output /etc/systemd/system
   twinsite render systemd gra-meet-1")]
     Systemd(RenderHostArguments),
     /// Generate a Prometheus scrape configuration for all nodes
