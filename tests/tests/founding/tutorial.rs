@@ -4,20 +4,28 @@ use super::SOON;
 use super::hosts::{self, DESK, Hosts};
 use twinsite_tests::{require, retry};
 
-const PAGE: &str = include_str!("../../../docs/get-started/tutorial.md");
+pub(crate) const PAGE: &str = include_str!("../../../docs/get-started/tutorial.md");
 
 /// The addresses of the tutorial's hosts.
 pub(crate) const TUTORIAL_HOSTS: [&str; 3] = ["10.1.0.1", "10.2.0.1", "10.3.0.1"];
 
-/// Types every shell block, and compares the output with the page.
+/// Returns the blocks of code in this language. Fails unless the text has exactly `N` of them.
+pub(crate) fn blocks<'a, const N: usize>(text: &'a str, language: &str) -> [&'a str; N] {
+    let opening = format!("```{language}\n");
+    let blocks: Vec<_> = text
+        .split(&opening)
+        .skip(1)
+        .filter_map(|block| block.split("```").next())
+        .collect();
+    blocks.try_into().unwrap()
+}
+
+/// Types every shell block of the numbered steps, and compares the output with the page.
 ///
 /// `run` executes commands on a host, or with `None` on the operator's machine. It returns their
 /// output, or an error.
 pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, String>) {
-    let blocks = PAGE
-        .split("```sh\n")
-        .skip(1)
-        .filter_map(|block| block.split("```").next());
+    let (steps, _) = PAGE.split_once("## Next").unwrap();
     let [
         server,
         describe,
@@ -27,7 +35,7 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
         switchover,
         kill,
         events,
-    ] = blocks.collect::<Vec<_>>().try_into().unwrap();
+    ] = blocks(steps, "sh");
 
     let [a, b, _] = TUTORIAL_HOSTS;
     run(Some(a), server).unwrap();

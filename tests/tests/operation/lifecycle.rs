@@ -4,8 +4,8 @@
 
 mod deploy;
 mod field;
+mod tutorial;
 
-use crate::founding::tutorial::{TUTORIAL_HOSTS, type_tutorial};
 use field::{DESK, FLOATING, Field};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -408,27 +408,4 @@ fn a_cluster_outlives_all_its_hosts_by_the_manual() {
     operator.copy_and_start(&operator.field.type_in("twinsite restore --folder meet"));
     operator.verify("restored", "wit-1");
     assert_eq!(operator.status()["generation"], 3);
-}
-
-#[test]
-fn the_tutorial_works_with_the_package() {
-    let Some(mut field) = Field::if_possible() else {
-        return;
-    };
-    for address in TUTORIAL_HOSTS {
-        field.boot_bare(address);
-    }
-    type_tutorial(|host, commands| {
-        let output = match host {
-            Some(host) => field
-                .host(host)
-                .run(&format!("set -e; cd /root\n{commands}")),
-            None => field.try_out(commands),
-        };
-        if output.code == 0 {
-            Ok(output.out)
-        } else {
-            Err(format!("{commands}: {output:?}"))
-        }
-    });
 }
