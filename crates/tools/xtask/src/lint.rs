@@ -29,7 +29,8 @@ pub fn run_all() -> Result<(), TaskError> {
     run(clippy(product, &["--features=twinsite-fuzz-targets/targets"]).arg("--cfg=fuzzing"))?;
     run(&mut clippy(models, &[]))?;
 
-    check_scripts()?;
+    check_scripts("media")?;
+    check_scripts("animation")?;
     check_python()?;
     tools::ensure_cargo_tool(CARGO_DENY)?;
     run(&mut cargo(&[
@@ -73,10 +74,10 @@ pub fn check_documentation() -> Result<(), TaskError> {
     run(doc.env("RUSTDOCFLAGS", "--cfg tokio_unstable --deny warnings")).map(drop)
 }
 
-/// Checks the types in the scripts of `tests/media`, beside their packages.
-fn check_scripts() -> Result<(), TaskError> {
-    let folder = target().join("media");
-    crate::prerequisites::npm_packages("media").map_err(|why| TaskError::File {
+/// Checks the types in the scripts of a folder in `tests`, beside their packages.
+fn check_scripts(name: &str) -> Result<(), TaskError> {
+    let folder = target().join(name);
+    crate::prerequisites::npm_packages(name).map_err(|why| TaskError::File {
         path: folder.clone(),
         source: std::io::Error::other(why),
     })?;
@@ -85,7 +86,7 @@ fn check_scripts() -> Result<(), TaskError> {
          --noUnusedLocals --skipLibCheck --target es2022 --module nodenext *.mjs";
     run(Command::new("sh")
         .args(["-c", check])
-        .arg(root().join("tests/media"))
+        .arg(root().join("tests").join(name))
         .current_dir(folder))
     .map(drop)
 }

@@ -7,6 +7,7 @@
 )]
 
 mod accept;
+mod animation;
 #[cfg(test)]
 mod architecture;
 mod bench;
@@ -59,6 +60,8 @@ enum Task {
     Accept(accept::AcceptArguments),
     /// Compare with other programs, in the same run; reports in target/reports
     Bench(bench::BenchArguments),
+    /// Record the README's animation from a failover of the demo, in docs/failover.gif
+    Animation,
     /// Build the program as a release does, in target/dist
     Dist,
     /// Build the Debian package twinsite, in target/package
@@ -82,6 +85,7 @@ fn main() -> ExitCode {
         Task::Fuzz(arguments) => fuzz::run_all(&arguments),
         Task::Accept(arguments) => accept::run_parts(&arguments),
         Task::Bench(arguments) => bench::measure(&arguments),
+        Task::Animation => animation::record(),
         Task::Dist => {
             dist::build_program(&[]).map(|program| anstream::println!("{}", program.display()))
         }
