@@ -34,7 +34,7 @@ pub struct BenchArguments {
 enum BuildProfile {
     /// The ordinary optimised build
     Release,
-    /// The published program, whose complete results replace those in docs/benchmarks
+    /// The published program, whose complete results replace those in crates/tools/bench/results
     Dist,
 }
 

@@ -17,8 +17,9 @@ const SHELLS: [(&str, &str); 3] = [
     ("fish", "fish/twinsite.fish"),
 ];
 /// The files that are packaged with the program.
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 7] = [
     "README.md",
+    "CHANGELOG.md",
     "HA_SETUP.md",
     "SECURITY.md",
     "docs",

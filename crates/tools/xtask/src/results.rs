@@ -1,4 +1,4 @@
-//! Results of long runs: full reports in `target/reports`, and short tables in `docs`.
+//! Results of long runs: full reports in `target/reports`, and tables in the repository.
 
 use crate::error::TaskError;
 use crate::folders::{root, target};
@@ -8,8 +8,10 @@ use std::process::Command;
 
 /// The heading of a page's last section, which a run rewrites. The text before it stays.
 const RESULTS_HEADING: &str = "\n## Results\n";
+/// Folder of the benchmarks' pages, from the project's root.
+const BENCHMARK_PAGES: &str = "crates/tools/bench/results";
 /// Git's pathspecs for all files except documents.
-const SOURCES: [&str; 3] = [".", ":!docs", ":!*.md"];
+const SOURCES: [&str; 4] = [".", ":!docs", ":!crates/tools/bench/results", ":!*.md"];
 
 /// Folder of the full reports.
 pub fn reports() -> PathBuf {
@@ -56,13 +58,13 @@ pub fn typed_command() -> String {
     format!("cargo xtask {}", arguments.join(" "))
 }
 
-/// Copies the table of a benchmark into the manual.
+/// Copies the table of a benchmark to its page.
 pub fn publish_table(name: &str) -> Result<(), TaskError> {
     let table = read(&reports().join(format!("{name}.md")))?;
     publish_benchmark(name, &table)
 }
 
-/// Copies the table and the plots of a benchmark into the manual.
+/// Copies the table and the plots of a benchmark to its page.
 pub fn publish_plots(name: &str) -> Result<(), TaskError> {
     let plots = format!("{name}.svg");
     let table = read(&reports().join(format!("{name}.md")))?;
@@ -73,7 +75,7 @@ pub fn publish_plots(name: &str) -> Result<(), TaskError> {
     );
     publish_benchmark(name, &results)?;
 
-    let published = root().join("docs/benchmarks").join(&plots);
+    let published = root().join(BENCHMARK_PAGES).join(&plots);
     write(&published, &read(&reports().join(&plots))?)
 }
 
@@ -82,14 +84,15 @@ fn publish_benchmark(name: &str, results: &str) -> Result<(), TaskError> {
     let version = env!("CARGO_PKG_VERSION");
     let commit = revision();
 
-    rewrite_results(&format!("benchmarks/{name}.md"), |_| {
+    rewrite_results(&format!("{BENCHMARK_PAGES}/{name}.md"), |_| {
         format!("Program: twinsite {version}, built from commit {commit}.\n\n{results}")
     })
 }
 
-/// Replaces the results of a page below `docs`. `update` gets the present results.
+/// Replaces the results of a page, whose path begins at the project's root. `update` gets the
+/// present results.
 pub fn rewrite_results(page: &str, update: impl FnOnce(&str) -> String) -> Result<(), TaskError> {
-    let path = root().join("docs").join(page);
+    let path = root().join(page);
     write(&path, &with_results(&read(&path)?, update))
 }
 

@@ -115,8 +115,8 @@ pub(super) fn table(rows: &[ScaleRow]) -> String {
         writeln!(
             text,
             "\n\
-             A WebSocket takes {:.1} kB in the node, so 100,000 need about {total:.0} MB, and \
-             200,000 descriptors.",
+             A WebSocket without TLS adds {:.1} kB to the node in this series. At that rate, \
+             100,000 need about {total:.0} MB, and 200,000 descriptors.",
             each * 1e3
         )
         .ok();
@@ -210,7 +210,9 @@ mod tests {
             row(Series::Connections, 1_000, 25.0),
         ]);
         assert!(
-            text.contains("takes 5.0 kB in the node, so 100,000 need about 520 MB"),
+            text.contains(
+                "adds 5.0 kB to the node in this series. At that rate, 100,000 need about 520 MB"
+            ),
             "{text}"
         );
     }

@@ -1,4 +1,4 @@
-//! The table of `docs/acceptance.md`.
+//! The table of `tests/ACCEPTANCE.md`.
 //!
 //! The page itself stores the attempts and their failures. A later attempt can therefore not hide
 //! an earlier one, even in another checkout.
@@ -39,7 +39,7 @@ pub fn record(
     let mut date = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     date.truncate("YYYY-MM-DD".len());
 
-    rewrite_results("acceptance.md", |table| {
+    rewrite_results("tests/ACCEPTANCE.md", |table| {
         with_row(table, part, program, |row| {
             row.date = date;
             change(row);
