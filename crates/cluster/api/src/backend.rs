@@ -4,6 +4,7 @@ use crate::client::ClientOptions;
 use crate::error::ApiError;
 use crate::revocation::CallerAccess;
 use crate::v1;
+use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_controller::OperatorAction;
@@ -81,7 +82,9 @@ pub type DrillMessages = tokio::sync::mpsc::Receiver<Result<v1::RunDrillResponse
 
 /// A node, as the services use it. Only the leader accepts changes; other nodes return a leader
 /// hint, which the server follows.
-#[tonic::async_trait]
+///
+/// The methods box their futures by hand. The lifetime bounds of `async_trait` defeat the compiler's
+/// cache, so it would prove anew for each method that the whole node is `Send`.
 pub trait ApiBackend: Send + Sync + 'static {
     fn me(&self) -> (NodeId, NodeName);
     /// The newest state applied here.
@@ -96,96 +99,99 @@ pub trait ApiBackend: Send + Sync + 'static {
     /// Returns the error for a lost quorum, which names the missing voters.
     fn no_quorum(&self) -> ApiError;
     /// Returns the current state, confirmed by a quorum round. A follower asks the leader for that.
-    async fn linearizable(&self) -> Result<Arc<State>, ApiError>;
+    fn linearizable(&self) -> BoxFuture<'_, Result<Arc<State>, ApiError>>;
     /// Returns this node's view of the cluster's health.
-    async fn health(&self) -> v1::ClusterHealth;
+    fn health(&self) -> BoxFuture<'_, v1::ClusterHealth>;
     /// Adds the newest probe results and announcements to the agreed state of the upstreams. A
     /// follower has none.
-    async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]);
+    fn refresh_upstreams<'a>(&'a self, upstreams: &'a mut [v1::UpstreamState])
+    -> BoxFuture<'a, ()>;
     /// Returns whether this node knows of a quorum, and the time since the last confirmation.
     fn quorum(&self) -> (bool, Option<Duration>);
     /// Explains the placement of a floating IP. The full explanation needs the leader; on request,
     /// any node explains its local view.
-    async fn explain(
+    fn explain(
         &self,
         ip: FloatingIpName,
         consistency: v1::Consistency,
-    ) -> Result<v1::Explanation, ApiError>;
+    ) -> BoxFuture<'_, Result<v1::Explanation, ApiError>>;
     /// Moves a floating IP, or plans it.
-    async fn move_ip(
-        &self,
-        caller: &str,
+    fn move_ip<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         request: MoveRequest,
         plan_only: bool,
-    ) -> Result<MoveResponse, ApiError>;
+    ) -> BoxFuture<'a, Result<MoveResponse, ApiError>>;
     /// Carries out an action that only changes the replicated state, and returns the revision of
     /// the change.
-    async fn change(
-        &self,
-        caller: &str,
+    fn change<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         action: OperatorAction,
-    ) -> Result<Revision, ApiError>;
+    ) -> BoxFuture<'a, Result<Revision, ApiError>>;
     /// Removes a node permanently. Also returns whether the node has already left the Raft
     /// membership.
-    async fn retire_node(
-        &self,
-        caller: &str,
+    fn retire_node<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         node: NodeId,
-    ) -> Result<(Revision, bool), ApiError>;
+    ) -> BoxFuture<'a, Result<(Revision, bool), ApiError>>;
     /// Returns the lowest node id above all ids ever used.
     fn next_node_id(&self) -> NodeId;
     /// Lists the certificates that nodes use now, and the withdrawn ones.
-    async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError>;
+    fn certificates(&self) -> BoxFuture<'_, Result<v1::ListCertificatesResponse, ApiError>>;
     /// Returns the certificates and nodes that this node refuses.
     fn exclusions(&self) -> v1::ListExclusionsResponse;
-    async fn withdraw_certificate(
-        &self,
-        caller: &str,
+    fn withdraw_certificate<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         serial: CertificateSerial,
         reason: String,
-    ) -> Result<Revision, ApiError>;
+    ) -> BoxFuture<'a, Result<Revision, ApiError>>;
     /// Installs a new certificate on this node.
-    async fn install_certificate(
-        &self,
-        caller: &str,
+    fn install_certificate<'a>(
+        &'a self,
+        caller: &'a str,
         files: v1::InstallCertificateRequest,
-    ) -> Result<v1::InstallCertificateResponse, ApiError>;
+    ) -> BoxFuture<'a, Result<v1::InstallCertificateResponse, ApiError>>;
     /// Lists the certificates that clients get.
-    async fn server_certificates(&self) -> Result<v1::ListServerCertificatesResponse, ApiError>;
-    /// Requests a renewal of the certificates with these host names, or of all.
-    async fn renew_server_certificates(
+    fn server_certificates(
         &self,
-        caller: &str,
+    ) -> BoxFuture<'_, Result<v1::ListServerCertificatesResponse, ApiError>>;
+    /// Requests a renewal of the certificates with these host names, or of all.
+    fn renew_server_certificates<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         hosts: Vec<String>,
-    ) -> Result<Revision, ApiError>;
+    ) -> BoxFuture<'a, Result<Revision, ApiError>>;
     /// Installs a PEM chain and its key on all serving nodes.
-    async fn import_server_certificate(
-        &self,
-        caller: &str,
+    fn import_server_certificate<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         chain: String,
         key: String,
-    ) -> Result<Revision, ApiError>;
+    ) -> BoxFuture<'a, Result<Revision, ApiError>>;
     /// Transfers leadership to another node.
-    async fn transfer_leadership(
-        &self,
-        caller: &str,
+    fn transfer_leadership<'a>(
+        &'a self,
+        caller: &'a str,
         node: NodeId,
         dry_run: bool,
-    ) -> Result<(), ApiError>;
+    ) -> BoxFuture<'a, Result<(), ApiError>>;
     /// Runs or previews a drill on this node, which need not be the leader. A loss of `access`
     /// aborts the drill.
-    async fn run_drill(
-        &self,
-        caller: &str,
+    fn run_drill<'a>(
+        &'a self,
+        caller: &'a str,
         access: CallerAccess,
         call: DrillCall,
-    ) -> Result<DrillMessages, ApiError>;
+    ) -> BoxFuture<'a, Result<DrillMessages, ApiError>>;
     /// Streams the progress and the end of a drill, on whichever node it runs.
     fn follow_drill(&self, drill: DrillId) -> DrillUpdates;
     /// Lists the built-in scenarios that may run on a live cluster.
@@ -193,22 +199,22 @@ pub trait ApiBackend: Send + Sync + 'static {
     /// Returns the rooms in this node's memory, sorted by key.
     fn pins(&self) -> Vec<RoomLocation>;
     /// Moves a room to another upstream. Returns the room's upstream after the call.
-    async fn move_room(
-        &self,
-        caller: &str,
+    fn move_room<'a>(
+        &'a self,
+        caller: &'a str,
         room: RoomKey,
         from: UpstreamName,
         to: UpstreamName,
         dry_run: bool,
-    ) -> Result<UpstreamName, ApiError>;
+    ) -> BoxFuture<'a, Result<UpstreamName, ApiError>>;
     /// Returns the open connections of each node that has reported them.
     fn connections(&self) -> v1::ListConnectionsResponse;
     /// Returns the recent requests of this node.
     fn traffic(&self) -> v1::GetTrafficResponse;
     /// Asks the nodes about their hosts. `wanted` is the specification in the request.
-    async fn check_hosts(
+    fn check_hosts(
         &self,
         request: v1::CheckHostsRequest,
         wanted: Option<ClusterSpec>,
-    ) -> Vec<v1::HostCheck>;
+    ) -> BoxFuture<'_, Vec<v1::HostCheck>>;
 }

@@ -16,6 +16,7 @@ use super::drills::follower;
 use super::drills::runner::{ClusterAccess, DrillRunner, live_scenarios, reject_repetition};
 use super::shared::NodeShared;
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -271,7 +272,6 @@ impl NodeBackend {
     }
 }
 
-#[tonic::async_trait]
 impl ApiBackend for NodeBackend {
     fn me(&self) -> (NodeId, NodeName) {
         (self.shared.node.me, self.shared.name.clone())
@@ -312,59 +312,69 @@ impl ApiBackend for NodeBackend {
         self.voters().no_quorum(&self.shared)
     }
 
-    async fn linearizable(&self) -> Result<Arc<State>, ApiError> {
-        let index = self.read_index().await?;
-        let caught_up = self
-            .shared
-            .node
-            .raft
-            .wait_applied(index, APPLY_TIMEOUT)
-            .await;
-        caught_up.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?;
+    fn linearizable(&self) -> BoxFuture<'_, Result<Arc<State>, ApiError>> {
+        async move {
+            let index = self.read_index().await?;
+            let caught_up = self
+                .shared
+                .node
+                .raft
+                .wait_applied(index, APPLY_TIMEOUT)
+                .await;
+            caught_up
+                .map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?;
 
-        // The first leader after `init`, `restore` or `recover` commits the specification and the
-        // generation in a moment.
-        let is_complete = |state: &State| {
-            state.spec.is_some() && state.generation >= self.shared.node.raft.generation()
-        };
-        if !is_complete(&self.shared.node.raft.state()) {
-            let (_, mut changes) = self.shared.node.raft.subscribe();
-            let complete = async {
-                while !is_complete(&self.shared.node.raft.state()) {
-                    if changes.next().await.is_err() {
-                        break;
-                    }
-                }
+            // The first leader after `init`, `restore` or `recover` commits the specification and the
+            // generation in a moment.
+            let is_complete = |state: &State| {
+                state.spec.is_some() && state.generation >= self.shared.node.raft.generation()
             };
-            tokio::time::timeout(APPLY_TIMEOUT, complete).await.ok();
+            if !is_complete(&self.shared.node.raft.state()) {
+                let (_, mut changes) = self.shared.node.raft.subscribe();
+                let complete = async {
+                    while !is_complete(&self.shared.node.raft.state()) {
+                        if changes.next().await.is_err() {
+                            break;
+                        }
+                    }
+                };
+                tokio::time::timeout(APPLY_TIMEOUT, complete).await.ok();
+            }
+
+            Ok(self.shared.node.raft.state())
         }
-
-        Ok(self.shared.node.raft.state())
+        .boxed()
     }
 
-    async fn health(&self) -> v1::ClusterHealth {
-        self.cluster_health().await
+    fn health(&self) -> BoxFuture<'_, v1::ClusterHealth> {
+        self.cluster_health().boxed()
     }
 
-    async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]) {
-        let state = self.shared.node.raft.state();
-        let read = move |controller: &Controller| {
-            let now = TokioRuntime::boot_now();
-            let wall = TokioRuntime::wall_now();
-            (
-                controller.upstream_evidence(now, wall, &state),
-                controller.reports(now, wall, &state),
-            )
-        };
+    fn refresh_upstreams<'a>(
+        &'a self,
+        upstreams: &'a mut [v1::UpstreamState],
+    ) -> BoxFuture<'a, ()> {
+        async move {
+            let state = self.shared.node.raft.state();
+            let read = move |controller: &Controller| {
+                let now = TokioRuntime::boot_now();
+                let wall = TokioRuntime::wall_now();
+                (
+                    controller.upstream_evidence(now, wall, &state),
+                    controller.reports(now, wall, &state),
+                )
+            };
 
-        let (evidence, reports) = self
-            .shared
-            .node
-            .controller_task
-            .inspect(read)
-            .await
-            .unwrap_or_default();
-        reported::refresh_upstreams(upstreams, evidence, &reports);
+            let (evidence, reports) = self
+                .shared
+                .node
+                .controller_task
+                .inspect(read)
+                .await
+                .unwrap_or_default();
+            reported::refresh_upstreams(upstreams, evidence, &reports);
+        }
+        .boxed()
     }
 
     fn quorum(&self) -> (bool, Option<Duration>) {
@@ -381,178 +391,195 @@ impl ApiBackend for NodeBackend {
     /// leader responds, unless the caller asks for this node's local view.
     ///
     /// A follower's local view rests on the committed state alone, without the nodes' reports.
-    async fn explain(
+    fn explain(
         &self,
         ip: FloatingIpName,
         consistency: v1::Consistency,
-    ) -> Result<v1::Explanation, ApiError> {
-        let is_local = consistency == v1::Consistency::Local;
-        let state = if is_local {
-            self.shared.node.raft.state()
-        } else {
-            self.confirm_leadership().await?
-        };
+    ) -> BoxFuture<'_, Result<v1::Explanation, ApiError>> {
+        async move {
+            let is_local = consistency == v1::Consistency::Local;
+            let state = if is_local {
+                self.shared.node.raft.state()
+            } else {
+                self.confirm_leadership().await?
+            };
 
-        let snapshot = Arc::clone(&state);
-        let wanted = ip.clone();
-        let read = move |controller: &Controller| {
-            controller.explain(
-                TokioRuntime::boot_now(),
-                TokioRuntime::wall_now(),
-                &snapshot,
-                &wanted,
-            )
-        };
+            let snapshot = Arc::clone(&state);
+            let wanted = ip.clone();
+            let read = move |controller: &Controller| {
+                controller.explain(
+                    TokioRuntime::boot_now(),
+                    TokioRuntime::wall_now(),
+                    &snapshot,
+                    &wanted,
+                )
+            };
 
-        // Unlike `query`, `inspect` does not wait for a new leader's first reports.
-        let explained = self.shared.node.controller_task.inspect(read).await;
-        let explained =
-            explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
-        let unknown = || {
-            ApiError::new(
-                ErrorReason::UnknownFloatingIp,
-                format!("there is no floating IP `{ip}`"),
-            )
-        };
-        let explanation = convert::explanation(&state, &explained.ok_or_else(unknown)?);
-        if !is_local || self.has_quorum() {
-            return Ok(explanation);
+            // Unlike `query`, `inspect` does not wait for a new leader's first reports.
+            let explained = self.shared.node.controller_task.inspect(read).await;
+            let explained =
+                explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
+            let unknown = || {
+                ApiError::new(
+                    ErrorReason::UnknownFloatingIp,
+                    format!("there is no floating IP `{ip}`"),
+                )
+            };
+            let explanation = convert::explanation(&state, &explained.ok_or_else(unknown)?);
+            if !is_local || self.has_quorum() {
+                return Ok(explanation);
+            }
+
+            // Without a quorum no move is possible, and the reports behind the forecast are stale.
+            Ok(convert::without_quorum(
+                explanation,
+                self.no_quorum().message,
+            ))
         }
-
-        // Without a quorum no move is possible, and the reports behind the forecast are stale.
-        Ok(convert::without_quorum(
-            explanation,
-            self.no_quorum().message,
-        ))
+        .boxed()
     }
 
     /// Begins a move, and does not wait for its end. A dry run or `plan_only` returns its plan
     /// instead.
     ///
     /// The caller follows the move by the id in `operation`, which is `None` if no move began.
-    async fn move_ip(
-        &self,
-        caller: &str,
+    fn move_ip<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         request: MoveRequest,
         plan_only: bool,
-    ) -> Result<MoveResponse, ApiError> {
-        // A dry run fails as the real move would, whereas a plan only names the refusal. In a dry
-        // run, `submit_action` only checks.
-        if mutation.dry_run && !plan_only {
-            self.submit_action(
-                caller,
-                mutation.clone(),
-                OperatorAction::Move(request.clone()),
-            )
-            .await?;
-        }
+    ) -> BoxFuture<'a, Result<MoveResponse, ApiError>> {
+        async move {
+            // A dry run fails as the real move would, whereas a plan only names the refusal. In a dry
+            // run, `submit_action` only checks.
+            if mutation.dry_run && !plan_only {
+                self.submit_action(
+                    caller,
+                    mutation.clone(),
+                    OperatorAction::Move(request.clone()),
+                )
+                .await?;
+            }
 
-        if plan_only || mutation.dry_run {
-            return self.plan_move(request).await;
-        }
+            if plan_only || mutation.dry_run {
+                return self.plan_move(request).await;
+            }
 
-        let answer = self
-            .submit_action(caller, mutation, OperatorAction::Move(request))
-            .await?;
+            let answer = self
+                .submit_action(caller, mutation, OperatorAction::Move(request))
+                .await?;
 
-        let (operation, revision) = match answer {
-            OperatorAnswer::Began {
+            let (operation, revision) = match answer {
+                OperatorAnswer::Began {
+                    operation,
+                    revision,
+                } => (Some(operation), revision),
+                // This is a retry. The original request started a move, and a move's id is the revision
+                // at which it began.
+                OperatorAnswer::Repeated { revision } => (Some(OperationId(revision.0)), revision),
+                // All kinds of action share the type of the answer. These two name no move.
+                OperatorAnswer::Done { revision } | OperatorAnswer::Unchanged { revision } => {
+                    (None, revision)
+                }
+            };
+
+            Ok(MoveResponse {
                 operation,
                 revision,
-            } => (Some(operation), revision),
-            // This is a retry. The original request started a move, and a move's id is the revision
-            // at which it began.
-            OperatorAnswer::Repeated { revision } => (Some(OperationId(revision.0)), revision),
-            // All kinds of action share the type of the answer. These two name no move.
-            OperatorAnswer::Done { revision } | OperatorAnswer::Unchanged { revision } => {
-                (None, revision)
-            }
-        };
-
-        Ok(MoveResponse {
-            operation,
-            revision,
-            plan: None,
-        })
+                plan: None,
+            })
+        }
+        .boxed()
     }
 
-    async fn change(
-        &self,
-        caller: &str,
+    fn change<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         action: OperatorAction,
-    ) -> Result<Revision, ApiError> {
-        Ok(match self.submit_action(caller, mutation, action).await? {
-            OperatorAnswer::Done { revision }
-            | OperatorAnswer::Unchanged { revision }
-            | OperatorAnswer::Repeated { revision }
-            | OperatorAnswer::Began { revision, .. } => revision,
-        })
+    ) -> BoxFuture<'a, Result<Revision, ApiError>> {
+        async move {
+            Ok(match self.submit_action(caller, mutation, action).await? {
+                OperatorAnswer::Done { revision }
+                | OperatorAnswer::Unchanged { revision }
+                | OperatorAnswer::Repeated { revision }
+                | OperatorAnswer::Began { revision, .. } => revision,
+            })
+        }
+        .boxed()
     }
 
-    async fn retire_node(
-        &self,
-        caller: &str,
+    fn retire_node<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         node: NodeId,
-    ) -> Result<(Revision, bool), ApiError> {
-        self.remove_member(caller, mutation, node).await
+    ) -> BoxFuture<'a, Result<(Revision, bool), ApiError>> {
+        self.remove_member(caller, mutation, node).boxed()
     }
 
     fn next_node_id(&self) -> NodeId {
         self.unused_node_id()
     }
 
-    async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
-        self.require_leader()?;
-        self.list_certificates().await
+    fn certificates(&self) -> BoxFuture<'_, Result<v1::ListCertificatesResponse, ApiError>> {
+        async move {
+            self.require_leader()?;
+            self.list_certificates().await
+        }
+        .boxed()
     }
 
     fn exclusions(&self) -> v1::ListExclusionsResponse {
         self.list_exclusions()
     }
 
-    async fn withdraw_certificate(
-        &self,
-        caller: &str,
+    fn withdraw_certificate<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         serial: CertificateSerial,
         reason: String,
-    ) -> Result<Revision, ApiError> {
-        self.withdraw(caller, mutation, serial, reason).await
+    ) -> BoxFuture<'a, Result<Revision, ApiError>> {
+        self.withdraw(caller, mutation, serial, reason).boxed()
     }
 
-    async fn install_certificate(
-        &self,
-        caller: &str,
+    fn install_certificate<'a>(
+        &'a self,
+        caller: &'a str,
         files: v1::InstallCertificateRequest,
-    ) -> Result<v1::InstallCertificateResponse, ApiError> {
-        self.switch_certificate(caller, files).await
+    ) -> BoxFuture<'a, Result<v1::InstallCertificateResponse, ApiError>> {
+        self.switch_certificate(caller, files).boxed()
     }
 
-    async fn server_certificates(&self) -> Result<v1::ListServerCertificatesResponse, ApiError> {
-        let state = self.confirm_leadership().await?;
-        Ok(self.list_server_certificates(&state).await)
-    }
-
-    async fn renew_server_certificates(
+    fn server_certificates(
         &self,
-        caller: &str,
+    ) -> BoxFuture<'_, Result<v1::ListServerCertificatesResponse, ApiError>> {
+        async move {
+            let state = self.confirm_leadership().await?;
+            Ok(self.list_server_certificates(&state).await)
+        }
+        .boxed()
+    }
+
+    fn renew_server_certificates<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         hosts: Vec<String>,
-    ) -> Result<Revision, ApiError> {
-        self.request_renewal(caller, mutation, &hosts).await
+    ) -> BoxFuture<'a, Result<Revision, ApiError>> {
+        async move { self.request_renewal(caller, mutation, &hosts).await }.boxed()
     }
 
-    async fn import_server_certificate(
-        &self,
-        caller: &str,
+    fn import_server_certificate<'a>(
+        &'a self,
+        caller: &'a str,
         mutation: Mutation,
         chain: String,
         key: String,
-    ) -> Result<Revision, ApiError> {
-        self.import(caller, mutation, &chain, key).await
+    ) -> BoxFuture<'a, Result<Revision, ApiError>> {
+        async move { self.import(caller, mutation, &chain, key).await }.boxed()
     }
 
     /// Makes another voter the leader. Only the present leader can do that, and naming itself
@@ -561,66 +588,72 @@ impl ApiBackend for NodeBackend {
     /// The target must have caught up with the log, and must respond to a large ping. Small
     /// heartbeats would also pass a path that drops log entries. A dry run checks neither
     /// condition.
-    async fn transfer_leadership(
-        &self,
-        caller: &str,
+    fn transfer_leadership<'a>(
+        &'a self,
+        caller: &'a str,
         node: NodeId,
         dry_run: bool,
-    ) -> Result<(), ApiError> {
-        self.confirm_leadership().await?;
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        async move {
+            self.confirm_leadership().await?;
 
-        let status = self.shared.node.raft.status();
-        let is_voter = status.borrow().voters().any(|voter| voter == node);
-        if !is_voter {
-            let problem = format!(
-                "{} has no vote, so it cannot lead",
-                self.local_state().node_name(node)
+            let status = self.shared.node.raft.status();
+            let is_voter = status.borrow().voters().any(|voter| voter == node);
+            if !is_voter {
+                let problem = format!(
+                    "{} has no vote, so it cannot lead",
+                    self.local_state().node_name(node)
+                );
+                return Err(ApiError::new(ErrorReason::UnknownNode, problem));
+            }
+
+            if dry_run || node == self.shared.node.me {
+                return Ok(());
+            }
+
+            tracing::info!(%node, by = caller, "transferring leadership");
+            let transfer = twinsite_cluster_tasks::transfer_leadership_to(
+                &self.shared.node.raft,
+                &self.shared.node.peers,
+                node,
             );
-            return Err(ApiError::new(ErrorReason::UnknownNode, problem));
+
+            // The consensus knows nodes only by id, and operators by name.
+            let name = self.shared.node.raft.state().node_name(node);
+            let text = |error: TransferError| {
+                error
+                    .to_string()
+                    .replacen(&format!("node {node}"), &name, 1)
+            };
+
+            transfer.await.map_err(|error| match error {
+                TransferError::NotLeader { leader } => self.not_leader(leader),
+                TransferError::NotVoter(_) => ApiError::new(ErrorReason::UnknownNode, text(error)),
+                other => ApiError::new(ErrorReason::Unavailable, text(other)),
+            })
         }
-
-        if dry_run || node == self.shared.node.me {
-            return Ok(());
-        }
-
-        tracing::info!(%node, by = caller, "transferring leadership");
-        let transfer = twinsite_cluster_tasks::transfer_leadership_to(
-            &self.shared.node.raft,
-            &self.shared.node.peers,
-            node,
-        );
-
-        // The consensus knows nodes only by id, and operators by name.
-        let name = self.shared.node.raft.state().node_name(node);
-        let text = |error: TransferError| {
-            error
-                .to_string()
-                .replacen(&format!("node {node}"), &name, 1)
-        };
-
-        transfer.await.map_err(|error| match error {
-            TransferError::NotLeader { leader } => self.not_leader(leader),
-            TransferError::NotVoter(_) => ApiError::new(ErrorReason::UnknownNode, text(error)),
-            other => ApiError::new(ErrorReason::Unavailable, text(other)),
-        })
+        .boxed()
     }
 
-    async fn run_drill(
-        &self,
-        caller: &str,
+    fn run_drill<'a>(
+        &'a self,
+        caller: &'a str,
         access: CallerAccess,
         call: DrillCall,
-    ) -> Result<DrillMessages, ApiError> {
-        if let Some(id) = &call.mutation.request {
-            reject_repetition(&*self.linearizable().await?, id)?;
+    ) -> BoxFuture<'a, Result<DrillMessages, ApiError>> {
+        async move {
+            if let Some(id) = &call.mutation.request {
+                reject_repetition(&*self.linearizable().await?, id)?;
+            }
+            // A separate task, because a caller that disconnects must not leave a registered drill
+            // without its run.
+            let drills = Arc::clone(&self.drills);
+            let caller = caller.to_owned();
+            let started =
+                tokio::spawn(async move { drills.run(&caller, access, call).await }.boxed()).await;
+            started.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
         }
-        // A separate task, because a caller that disconnects must not leave a registered drill
-        // without its run.
-        let drills = Arc::clone(&self.drills);
-        let caller = caller.to_owned();
-        let started =
-            tokio::spawn(async move { drills.run(&caller, access, call).await }.boxed()).await;
-        started.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
+        .boxed()
     }
 
     fn follow_drill(&self, drill: DrillId) -> DrillUpdates {
@@ -636,47 +669,50 @@ impl ApiBackend for NodeBackend {
     ///
     /// The participants are disconnected, and reconnect to the new upstream. The session store
     /// makes the change, so this node need not lead. A failure of that store becomes `Busy`.
-    async fn move_room(
-        &self,
-        caller: &str,
+    fn move_room<'a>(
+        &'a self,
+        caller: &'a str,
         room: RoomKey,
         from: UpstreamName,
         to: UpstreamName,
         dry_run: bool,
-    ) -> Result<UpstreamName, ApiError> {
-        let state = self.shared.node.raft.state();
-        let target = state.spec.as_ref().and_then(|spec| spec.upstream(&to));
-        if target.is_none() {
-            return Err(ApiError::new(
-                ErrorReason::UnknownUpstream,
-                Refusal::UnknownUpstream(to).to_string(),
-            ));
-        }
+    ) -> BoxFuture<'a, Result<UpstreamName, ApiError>> {
+        async move {
+            let state = self.shared.node.raft.state();
+            let target = state.spec.as_ref().and_then(|spec| spec.upstream(&to));
+            if target.is_none() {
+                return Err(ApiError::new(
+                    ErrorReason::UnknownUpstream,
+                    Refusal::UnknownUpstream(to).to_string(),
+                ));
+            }
 
-        // Without this check, `place` would create a pin for an unknown room.
-        let is_placed = self.shared.sessions.is_placed(room).await;
-        if !is_placed.map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))? {
-            let problem = format!("room {room} is not placed: ListPins lists the rooms");
-            return Err(ApiError::new(ErrorReason::UnknownRoom, problem));
-        }
-        if state.verdict(&to) != Verdict::Healthy {
-            let why = format!(
-                "{to} is {}, so no room can move there",
-                state.verdict(&to).as_str()
-            );
-            return Err(ApiError::new(ErrorReason::RuleForbids, why));
-        }
+            // Without this check, `place` would create a pin for an unknown room.
+            let is_placed = self.shared.sessions.is_placed(room).await;
+            if !is_placed.map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))? {
+                let problem = format!("room {room} is not placed: ListPins lists the rooms");
+                return Err(ApiError::new(ErrorReason::UnknownRoom, problem));
+            }
+            if state.verdict(&to) != Verdict::Healthy {
+                let why = format!(
+                    "{to} is {}, so no room can move there",
+                    state.verdict(&to).as_str()
+                );
+                return Err(ApiError::new(ErrorReason::RuleForbids, why));
+            }
 
-        if dry_run {
-            return Ok(from);
-        }
+            if dry_run {
+                return Ok(from);
+            }
 
-        tracing::info!(%room, %from, %to, caller, "moving room");
-        // The room leaves only `from`. If it has moved elsewhere meanwhile, it stays there.
-        let placed = self.shared.sessions.place(room, to, Some(from)).await;
-        placed
-            .map(|placed| placed.upstream)
-            .map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))
+            tracing::info!(%room, %from, %to, caller, "moving room");
+            // The room leaves only `from`. If it has moved elsewhere meanwhile, it stays there.
+            let placed = self.shared.sessions.place(room, to, Some(from)).await;
+            placed
+                .map(|placed| placed.upstream)
+                .map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))
+        }
+        .boxed()
     }
 
     fn pins(&self) -> Vec<RoomLocation> {
@@ -707,12 +743,12 @@ impl ApiBackend for NodeBackend {
         self.shared.traffic_history.response()
     }
 
-    async fn check_hosts(
+    fn check_hosts(
         &self,
         request: v1::CheckHostsRequest,
         wanted: Option<ClusterSpec>,
-    ) -> Vec<v1::HostCheck> {
-        self.ask_hosts(request, wanted).await
+    ) -> BoxFuture<'_, Vec<v1::HostCheck>> {
+        self.ask_hosts(request, wanted).boxed()
     }
 
     fn connections(&self) -> v1::ListConnectionsResponse {
