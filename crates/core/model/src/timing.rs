@@ -35,9 +35,9 @@ pub struct Timing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Profile {
-    /// For sites about a millisecond apart; gives fast recovery.
+    /// For round trips of about a millisecond; replaces a silent host within about 0.3 s.
     Lan,
-    /// For sites up to about 20 ms apart; replaces a silent host within a second.
+    /// For round trips of up to about 20 ms between the sites; replaces a silent host within a second.
     Region,
     /// For sites on a wide-area network; tolerates a pause of less than 2.7 s.
     #[default]
