@@ -273,6 +273,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let started = *self.shared.started.borrow();
         let metrics = self.raft().metrics();
         let status = RaftStatus::read(&metrics.borrow_watched(), &self.shared.published, started);
+
+        let committed = metrics.borrow_watched().local_committed;
+        let committed_term = committed.map_or(0, |id| id.leader_id.term);
+        let turns = &self.shared.turns;
+        turns.record_fruitless_terms(status.term.saturating_sub(committed_term));
+
         self.shared.status.send_if_modified(|current| {
             let is_new = *current != status;
             *current = status;
@@ -407,6 +413,16 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             .into_iter()
             .map(|(peer, time)| (peer, time.saturating_mul(2).min(limit)));
         *self.shared.timeout_floors.lock() = floors.collect();
+    }
+
+    /// Commits a batch without changes, which takes as long as the commit of a vote or an entry.
+    pub async fn commit_empty_batch(&self) -> Result<(), RaftStopReason> {
+        let committed = crate::disk::write(&*self.shared.disk, Vec::new()).await;
+        // The disk accepts no write after a failed one.
+        committed.map_err(|error| {
+            self.shared.published.stop(error.clone().into());
+            error.into()
+        })
     }
 
     /// Waits until the entry at `index` is applied here, at most `timeout`.

@@ -25,11 +25,21 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     pub(crate) async fn run_election_timer(self) {
         let mut changes = self.shared.turns.0.subscribe();
         let mut stood = None;
+        let mut was_held = false;
         while self.shared.published.stopped().is_none() {
             let turn = changes.borrow_and_update().clone();
             let timing = self.timing();
+
+            // openraft's own timer must wait too.
+            let held_until = turn.holds_off_until(&timing);
+            let held_until = held_until.filter(|until| RT::Instant::now() < *until);
+            if held_until.is_some() || was_held {
+                self.raft().runtime_config().elect(held_until.is_none());
+            }
+            was_held = held_until.is_some();
+
             let silence = async {
-                match turn.next_election_at(&timing, stood) {
+                match held_until.or_else(|| turn.next_election_at(&timing, stood)) {
                     Some(at) => RT::sleep_until(at).await,
                     None => std::future::pending().await,
                 }
@@ -37,6 +47,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
             match RT::select2(changes.changed(), silence).await {
                 Select2::First(Ok(())) => {}
+                Select2::Second(()) if was_held => {}
                 Select2::First(Err(_)) => return,
                 Select2::Second(()) => {
                     if self.may_stand() {

@@ -17,7 +17,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{AsyncRuntime, OptionalSend};
+use openraft::{AsyncRuntime, Instant as _, OptionalSend};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -29,9 +29,16 @@ use twinsite_model::released_text::PeerRefusal;
 
 /// Maximum bytes of entries in one message, unless a single entry is larger.
 const APPEND_BYTES: usize = 1 << 20;
-/// Time that each byte of entries adds to the timeout. Otherwise a large specification never
-/// crosses a slow link.
+/// Time that each byte of entries or of a snapshot adds to the timeout. Otherwise a large
+/// specification never crosses a slow link.
 const TIME_PER_BYTE: Duration = Duration::from_micros(4);
+
+/// Factor by which the timeout of a vote exceeds that of a pre-vote. A vote includes a commit at
+/// the voter. A late one still counts, and waiting for it delays nothing.
+const VOTE_TIMEOUT_FACTOR: u32 = 16;
+/// Number of times that the timeout of entries doubles. Each retry carries newer entries, and would
+/// otherwise miss the same timeout at a slow disk.
+const DOUBLINGS_MAX: u32 = 2;
 
 /// The least timeout of a request to each peer, which follows from the peer's distance.
 pub(crate) type TimeoutFloors = Arc<Mutex<BTreeMap<NodeId, Duration>>>;
@@ -78,6 +85,7 @@ impl<RT, T: Transport> Network<RT, T> {
                 address: address.0.clone(),
             },
             lane,
+            doublings: 0,
             runtime: PhantomData,
         }
     }
@@ -106,6 +114,8 @@ pub(crate) struct Peer<RT, T> {
     transport: T,
     to: RaftDestination,
     lane: RaftTrafficClass,
+    /// Number of times that the timeout of entries has doubled.
+    doublings: u32,
     runtime: PhantomData<fn() -> RT>,
 }
 
@@ -131,6 +141,15 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
     fn timeout(&self, usual: Duration) -> Duration {
         let floor = self.timeout_floors.lock().get(&self.to.node).copied();
         usual.max(floor.unwrap_or_default())
+    }
+
+    /// Doubles the timeout of entries after a call has used it up, and resets it after a quick one.
+    fn adapt_timeout(&mut self, took: Duration, usual: Duration, ttl: Duration) {
+        if took >= ttl {
+            self.doublings = (self.doublings + 1).min(DOUBLINGS_MAX);
+        } else if took < usual {
+            self.doublings = 0;
+        }
     }
 
     async fn call(
@@ -319,8 +338,13 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         // Use the full timeout. A quarter less would cut the supported distance between sites by a
         // quarter (`Timing::round_trip_max`).
         let sent: usize = fitting.iter().map(|entry| wire::entry_size(entry)).sum();
-        let ttl = self.timeout(option.hard_ttl())
-            + TIME_PER_BYTE * u32::try_from(sent).unwrap_or(u32::MAX);
+        let usual = self.timeout(option.hard_ttl()) + time_for_bytes(sent);
+        let has_entries = !fitting.is_empty();
+        let ttl = if has_entries {
+            usual * (1 << self.doublings)
+        } else {
+            usual
+        };
         let previous = request.prev_log_id;
         let last_sent = fitting.last().map(|entry| entry.log_id).or(previous);
         let append = pb::Append {
@@ -347,9 +371,12 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
                 }
             })
         };
-        appended
-            .await
-            .map_err(|failed| self.error(failed, RPCTypes::AppendEntries, ttl))
+        let began = RT::Instant::now();
+        let appended = appended.await;
+        if has_entries {
+            self.adapt_timeout(began.elapsed(), usual, ttl);
+        }
+        appended.map_err(|failed| self.error(failed, RPCTypes::AppendEntries, ttl))
     }
 
     async fn vote(
@@ -357,7 +384,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         request: VoteRequest<Types<RT>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<RT>>, RPCError<Types<RT>>> {
-        let ttl = self.timeout(option.soft_ttl());
+        let ttl = self.timeout(option.soft_ttl()) * VOTE_TIMEOUT_FACTOR;
         self.ballot(request, ttl, Ask::Vote)
             .await
             .map_err(|failed| self.error(failed, RPCTypes::Vote, ttl))
@@ -382,7 +409,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types<RT>>, StreamingError<Types<RT>>> {
-        let ttl = option.soft_ttl();
+        let ttl = option.soft_ttl() + time_for_bytes(snapshot.snapshot.len());
         let transfer = SnapshotTransfer {
             opening: pb::SnapshotOpening {
                 header: Some(self.local.header(self.to.node)),
@@ -422,7 +449,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         request: TransferLeaderRequest<Types<RT>>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types<RT>>, RPCError<Types<RT>>> {
-        let ttl = option.soft_ttl();
+        let ttl = self.timeout(option.soft_ttl());
         let transfer = pb::Transfer {
             vote: Some(wire::from_vote(request.from_leader())),
             to: *request.to_node_id(),
@@ -443,6 +470,10 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             Err(failed) => Err(self.error(failed, RPCTypes::TransferLeader, ttl)),
         }
     }
+}
+
+fn time_for_bytes(bytes: usize) -> Duration {
+    TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
 /// A peer's response to a founder.

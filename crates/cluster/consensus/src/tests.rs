@@ -8,6 +8,7 @@
 
 mod clusters;
 mod election_schedule;
+mod elections_end;
 mod founding;
 mod freshness;
 mod grpc;

@@ -28,20 +28,18 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// Transfers the leadership also to a distant voter. That may end in an election, so it is only
     /// for a leader that leaves.
     pub async fn transfer_leadership_to_distant(&self, to: NodeId) -> Result<(), TransferError> {
-        self.transfer(to, self.response_timeout()).await
+        // A leader keeps its quorum with round trips of up to the voters' lease.
+        self.transfer(to, 2 * self.options().timing.election_max)
+            .await
     }
 
-    /// A round trip takes up to one heartbeat, and a message may wait for the response to the one
-    /// before it.
-    fn response_timeout(&self) -> Duration {
-        let timing = self.options().timing;
-        timing.election_min.max(2 * timing.heartbeat)
-    }
-
-    /// `timeout` is the longest round trip to the target.
+    /// `timeout` is the longest time until the target's response.
     async fn transfer(&self, to: NodeId, timeout: Duration) -> Result<(), TransferError> {
         let timing = self.options().timing;
-        let term = self.check_transfer(to)?;
+        // A round trip takes up to one heartbeat, and a message may wait for the response to the
+        // one before it.
+        let response_timeout = timeout.max(timing.election_min).max(2 * timing.heartbeat);
+        self.check_transfer(to)?;
         if to == self.node() {
             return Ok(());
         }
@@ -59,33 +57,35 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 .and_then(|all| all.get(&to.0).copied().flatten());
             acked.is_some_and(|acked| *acked >= asked_at)
         };
-        if !self
-            .wait_for_metrics(self.response_timeout(), answers)
-            .await
-        {
+        if !self.wait_for_metrics(response_timeout, answers).await {
             return Err(TransferError::Unreachable(to));
         }
         if RT::Instant::now() - asked_at > timeout {
             return Err(TransferError::TooSlow { node: to, timeout });
         }
+
+        // The target itself waits for later entries. A busy leader would always have some in flight.
+        let last_index = self.raft().metrics().borrow_watched().last_log_index;
         let complete = |metrics: &RaftMetrics<Types<RT>>| {
             let matched: Option<LogId> = metrics
                 .replication
                 .as_ref()
                 .and_then(|all| all.get(&to.0).copied().flatten());
-            matched.map(|id| id.index) >= metrics.last_log_index
+            matched.map(|id| id.index) >= last_index
         };
-        if !self
-            .wait_for_metrics(self.response_timeout(), complete)
-            .await
-        {
+        if !self.wait_for_metrics(response_timeout, complete).await {
             return Err(TransferError::NotCaughtUp {
                 node: to,
                 behind: self.behind(to),
             });
         }
-        self.check_transfer(to)?;
+        self.give_up_leadership(to).await
+    }
 
+    /// Gives up the leadership in favour of a voter, without probing it. On bad links each probe
+    /// may fail. If the voter does not get the request, an election follows.
+    pub async fn give_up_leadership(&self, to: NodeId) -> Result<(), TransferError> {
+        let term = self.check_transfer(to)?;
         self.raft()
             .trigger()
             .transfer_leader(to.0)
@@ -94,7 +94,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let done = |metrics: &RaftMetrics<Types<RT>>| {
             metrics.current_term > term && metrics.current_leader.is_some()
         };
-        if self.wait_for_metrics(timing.election_max, done).await {
+        let timeout = self.options().timing.election_max;
+        if self.wait_for_metrics(timeout, done).await {
             let leader = self.raft().metrics().borrow_watched().current_leader;
             return if leader == Some(to.0) {
                 Ok(())

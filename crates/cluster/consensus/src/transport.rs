@@ -2,8 +2,10 @@
 //! simulation have their own.
 
 mod connection_pair;
+mod silence;
 
 pub use connection_pair::ConnectionPair;
+pub use silence::SilenceTimer;
 
 use crate::identity::MessageRejection;
 use crate::pb;

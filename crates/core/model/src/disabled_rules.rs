@@ -162,11 +162,15 @@ pub enum DisabledRule {
     WriterNotWaitedFor,
     /// Writers: a node without a quorum keeps its node, although another server passes too.
     WriterRivalIgnored,
+    /// Consensus: a leader without a quorum keeps sending heartbeats.
+    LeaderWithoutQuorumSpeaks,
+    /// Controller: an owner that only the leader does not reach is replaced.
+    OwnerBehindBridgeReplaced,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 75] = [
+    pub const ALL: [Self; 77] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -242,6 +246,8 @@ impl DisabledRule {
         Self::HeardVoterCounts,
         Self::WriterNotWaitedFor,
         Self::WriterRivalIgnored,
+        Self::LeaderWithoutQuorumSpeaks,
+        Self::OwnerBehindBridgeReplaced,
     ];
 
     /// Number of lease rules at the start of [`Self::ALL`]. The tests of the controller cover them.

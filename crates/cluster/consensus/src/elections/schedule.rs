@@ -10,6 +10,9 @@
 //! receive heartbeats for longer than others, and their lease rejects the first candidate. A node
 //! therefore retries at growing intervals while there is no leader.
 //!
+//! With slow disks, an election can take longer than the nodes wait for it, and the next one then
+//! cancels it. So each further term without a commit gets more time.
+//!
 //! Safety does not depend on the schedule. Each election starts with a pre-vote, which voters with
 //! a live leader reject. openraft's own timer remains as a fallback.
 
@@ -21,6 +24,10 @@ use twinsite_model::{NodeId, Timing};
 /// Position of a node that is not in the order: last in a cluster of the usual size. openraft's own
 /// timer may fire first.
 const UNKNOWN: u32 = 4;
+
+/// The most time that a term gets for its first commit, in multiples of `election_max`. A longer
+/// wait would not fit into the time of the liveness rule.
+const TERM_TIME_MAX: u64 = 4;
 
 /// Inputs that determine when this node stands for election.
 #[derive(Clone)]
@@ -35,6 +42,8 @@ pub(crate) struct ElectionTimer<Instant> {
     helped: Option<Instant>,
     /// Time of the first pre-vote request from another node since the last leader contact.
     pre_vote_at: Option<Instant>,
+    /// The number of terms since that of the last known commit, and when it last changed.
+    fruitless_terms: Option<(u64, Instant)>,
 }
 
 impl<Instant: openraft::Instant> ElectionTimer<Instant> {
@@ -46,6 +55,14 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
         place
             .and_then(|place| u32::try_from(place).ok())
             .unwrap_or(UNKNOWN)
+    }
+
+    /// Returns the time before which this node starts no election, because the present term follows
+    /// one that committed nothing.
+    pub(crate) fn holds_off_until(&self, timing: &Timing) -> Option<Instant> {
+        let (terms, began) = self.fruitless_terms.filter(|(terms, _)| *terms > 1)?;
+        let factor = (2 * (terms - 1)).min(TERM_TIME_MAX) as u32;
+        Some(began + timing.election_max * factor + timing.heartbeat * self.position())
     }
 
     /// Returns the earliest time to stand:
@@ -103,7 +120,19 @@ impl<RT: AsyncRuntime> ElectionSchedule<RT> {
             heard: None,
             helped: None,
             pre_vote_at: None,
+            fruitless_terms: None,
         }))
+    }
+
+    /// Records the number of terms since that of the last known commit.
+    pub(crate) fn record_fruitless_terms(&self, terms: u64) {
+        self.0.send_if_modified(|turn| {
+            let is_new = turn.fruitless_terms.is_none_or(|(known, _)| known != terms);
+            if is_new {
+                turn.fruitless_terms = Some((terms, openraft::Instant::now()));
+            }
+            is_new
+        });
     }
 
     /// Records that a leader's message was just accepted.
@@ -171,6 +200,7 @@ mod tests {
             heard: Some((leader, heard)),
             helped: None,
             pre_vote_at: None,
+            fruitless_terms: None,
         };
         let comes = |turn: &ElectionTimer<Instant>, stood: Option<Duration>| {
             turn.next_election_at(&timing, stood.map(|stood| heard + stood))

@@ -9,7 +9,8 @@ use super::tls::PeerTls;
 use super::{GENERATION, MESSAGE_BYTES_MAX, PIECE_BYTES_MAX};
 use crate::pb::{self, install_snapshot_request::Part, raft_service_client::RaftServiceClient};
 use crate::transport::{
-    ConnectionPair, RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError,
+    ConnectionPair, RaftDestination, RaftTrafficClass, SilenceTimer, SnapshotTransfer, Transport,
+    TransportError,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -21,8 +22,7 @@ use tonic::{Code, Request, Status};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterName, Generation};
 
-/// A connection without any response for this long is re-established, because TCP may wait much
-/// longer after a partition.
+/// Time without any response after which a connection to a near peer is replaced.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 /// Initial and maximum back-off after a failed connection. It doubles with each failure.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(10);
@@ -43,8 +43,7 @@ struct Connection {
     /// Only urgent messages use the second channel.
     channels: [Option<Channel>; 2],
     pair: ConnectionPair<Instant>,
-    /// Start time of the oldest call since the last response.
-    unanswered_since: Option<Instant>,
+    silence: SilenceTimer<Instant>,
     not_before: Option<Instant>,
     back_off: Duration,
 }
@@ -117,20 +116,22 @@ impl GrpcTransport {
             .map_err(|error| unreachable(error.to_string()))
     }
 
-    /// Updates the connection state from the result of a call.
-    fn record_result<R>(
+    /// Awaits a call, and updates the connection state from its result.
+    async fn finish_call<R>(
         &self,
         to: &RaftDestination,
         lane: RaftTrafficClass,
         index: usize,
-        result: Result<tonic::Response<R>, Status>,
+        call: impl Future<Output = Result<tonic::Response<R>, Status>>,
     ) -> Result<R, TransportError> {
-        let result = result
+        let began = Instant::now();
+        let result = call
+            .await
             .map(tonic::Response::into_inner)
             .map_err(|status| error_of(&status));
         self.connection(to, lane, |connection| match &result {
             Ok(_) | Err(TransportError::Refused(_) | TransportError::OtherGeneration(_)) => {
-                connection.answered(index);
+                connection.answered(index, began.elapsed());
             }
             Err(TransportError::Unreachable(_)) => connection.failed(index),
             Err(TransportError::TimedOut) => {}
@@ -140,8 +141,7 @@ impl GrpcTransport {
 }
 
 impl Connection {
-    /// Returns the channel for a call if it exists and is still usable, and its index. A cancelled
-    /// call deliberately leaves `unanswered_since` set.
+    /// Returns the channel for a call if it exists and is still usable, and its index.
     fn usable_channel(
         &mut self,
         lane: RaftTrafficClass,
@@ -153,10 +153,8 @@ impl Connection {
             ));
         }
 
-        let since = *self.unanswered_since.get_or_insert(now);
-        if now - since > STALE_AFTER {
+        if self.silence.begin_call(now, STALE_AFTER) {
             self.channels = [None, None];
-            self.unanswered_since = Some(now);
         }
 
         let index = if lane == RaftTrafficClass::Urgent {
@@ -167,9 +165,9 @@ impl Connection {
         Ok((self.channels[index].clone(), index))
     }
 
-    fn answered(&mut self, index: usize) {
+    fn answered(&mut self, index: usize, took: Duration) {
         self.pair.record_response(index);
-        self.unanswered_since = None;
+        self.silence.record_response(took);
         self.not_before = None;
         self.back_off = Duration::ZERO;
     }
@@ -193,7 +191,8 @@ impl Transport for GrpcTransport {
         let mut request = Request::new(message);
         // The peer may abandon a request once the caller has timed out.
         request.set_timeout(ttl);
-        self.record_result(to, lane, index, client.exchange(request).await)
+        self.finish_call(to, lane, index, client.exchange(request))
+            .await
     }
 
     async fn install_snapshot(
@@ -221,12 +220,9 @@ impl Transport for GrpcTransport {
             .map(|part| pb::InstallSnapshotRequest { part: Some(part) });
         let mut request = Request::new(tokio_stream::iter(parts));
         request.set_timeout(ttl);
-        self.record_result(
-            to,
-            RaftTrafficClass::Snapshot,
-            index,
-            client.install_snapshot(request).await,
-        )
+        let call = client.install_snapshot(request);
+        self.finish_call(to, RaftTrafficClass::Snapshot, index, call)
+            .await
     }
 }
 

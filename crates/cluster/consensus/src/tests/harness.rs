@@ -1,7 +1,9 @@
 //! Test harness: nodes, an in-memory network whose links can be cut and held, and waits with
 //! deadlines.
 
-use crate::disk::{Disk, MemoryDisk};
+use crate::disk::{
+    Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCallback, WritePriority,
+};
 use crate::pb::{self, exchange_request::Body};
 use crate::{
     Consensus, InboundHandler, ProposeError, RaftDestination, RaftOptions, RaftTrafficClass,
@@ -237,11 +239,44 @@ impl Transport for MemoryTransport {
     }
 }
 
+/// The time that a commit takes at each node, unless that is zero.
+type CommitTimes = Arc<Mutex<BTreeMap<u64, Duration>>>;
+
+/// A disk that acknowledges each batch after its node's time for a commit.
+struct SlowDisk {
+    node: u64,
+    disk: MemoryDisk,
+    commit_times: CommitTimes,
+}
+
+impl Disk for SlowDisk {
+    fn load(&self) -> Result<DiskContents, DiskError> {
+        self.disk.load()
+    }
+
+    fn submit(&self, batch: Vec<DiskWrite>, urgency: WritePriority, done: WriteCallback) {
+        let Some(time) = self.commit_times.lock().get(&self.node).copied() else {
+            return self.disk.submit(batch, urgency, done);
+        };
+        let disk = self.disk.clone();
+        let committed = tokio::time::sleep(time);
+        tokio::spawn(async move {
+            committed.await;
+            disk.submit(batch, urgency, done);
+        });
+    }
+
+    fn close(&self) {
+        self.disk.close();
+    }
+}
+
 /// A cluster of nodes with in-memory disks.
 pub(crate) struct Cluster {
     pub(crate) net: Net,
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) disks: BTreeMap<u64, MemoryDisk>,
+    pub(crate) commit_times: CommitTimes,
     adjust: fn(&mut RaftOptions),
 }
 
@@ -251,6 +286,7 @@ impl Cluster {
             net: Net::new(),
             nodes: BTreeMap::new(),
             disks: BTreeMap::new(),
+            commit_times: Arc::default(),
             adjust,
         }
     }
@@ -290,7 +326,11 @@ impl Cluster {
         let mut options = options(node);
         (self.adjust)(&mut options);
 
-        let disk: Arc<dyn Disk> = Arc::new(disk);
+        let disk: Arc<dyn Disk> = Arc::new(SlowDisk {
+            node,
+            disk,
+            commit_times: Arc::clone(&self.commit_times),
+        });
         let started = Node::start(options, disk, self.net.end(node)).await?;
         self.net.attach(&started);
         self.nodes.insert(node, started.clone());

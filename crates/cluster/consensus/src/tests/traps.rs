@@ -72,6 +72,7 @@ async fn trap_2_nothing_commits_without_a_quorum() {
     let before = leader.state().revision;
     cluster.net.cut(leader.node().0, &away[1..], true);
     let kept = away[0];
+    cluster.net.cut(kept, &away[1..], true);
     let outcome = leader.propose(&proposal("minority")).await;
     assert!(outcome.is_err(), "{outcome:?}");
     assert_eq!(leader.state().revision, before);

@@ -1,0 +1,47 @@
+//! An election ends, although votes are slow or a leader without a quorum is still heard.
+
+use super::harness::{Cluster, timing};
+use tokio::time::Instant;
+
+#[tokio::test(start_paused = true)]
+async fn voters_with_slow_disks_elect_a_leader_and_commit() {
+    for size in [3, 5] {
+        for slow_count in 1..size as usize {
+            let mut cluster = Cluster::start(size).await;
+            cluster.propose("before").await;
+            cluster.wait_applied_on_all("before").await;
+            let leader = cluster.leader().await.node().0;
+
+            let slow = cluster.others(leader).into_iter().take(slow_count);
+            let commit_time = timing().election_max * 3 / 4;
+            *cluster.commit_times.lock() = slow.map(|node| (node, commit_time)).collect();
+            cluster.stop(leader).await;
+
+            let stopped_at = Instant::now();
+            cluster.propose("after").await;
+            let took = stopped_at.elapsed();
+            assert!(
+                took < 30 * timing().election_max,
+                "{slow_count} of {size}: {took:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_without_a_quorum_lets_a_majority_elect_another() {
+    let mut cluster = Cluster::start(5).await;
+    cluster.propose("before").await;
+    cluster.wait_applied_on_all("before").await;
+    let leader = cluster.leader().await.node().0;
+    let others = cluster.others(leader);
+
+    // The leader keeps one of the three voters that are the only majority.
+    cluster.stop(others[3]).await;
+    cluster.net.cut(leader, &others[1..], true);
+
+    let cut_at = Instant::now();
+    cluster.leader_among(&others[..3]).await;
+    let took = cut_at.elapsed();
+    assert!(took < 4 * timing().election_max, "{took:?}");
+}
