@@ -1,5 +1,6 @@
 //! Calls to and from other nodes, and the delivery of reports.
 
+pub(crate) mod commit_time;
 pub(crate) mod election_timing;
 pub(crate) mod margins;
 pub(crate) mod peer_requests;

@@ -6,6 +6,7 @@ use crate::context::NodeContext;
 use crate::leader::membership_reconciler::{BootstrapInput, MembershipReconciler};
 use crate::observe::outside::ExternalProbeResults;
 use crate::observe::paths::{HostNetwork, PathMonitor};
+use crate::peer::commit_time::measure_commits;
 use crate::peer::election_timing::follow_election_timing;
 use crate::peer::peer_requests::PeerRequestHandler;
 use crate::peer::peers::PeerRpc;
@@ -40,7 +41,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
     pub fn tasks(
         &self,
         inputs: TaskInputs<M, P, impl InstanceClient, impl HostNetwork, impl ProbeSource>,
-    ) -> [Task; 6] {
+    ) -> [Task; 7] {
         let Self {
             me,
             raft,
@@ -86,6 +87,8 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
 
         let elections = follow_election_timing(raft.clone(), self.margins.clone());
         let elections = stop.clone().run_until_cancelled_owned(elections).map(drop);
+        let commits = measure_commits(raft.clone(), self.margins.clone(), self.faults.clone());
+        let commits = stop.clone().run_until_cancelled_owned(commits).map(drop);
         let membership = MembershipReconciler {
             me: *me,
             name: inputs.name,
@@ -102,6 +105,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             supervisor.permanent("the reporter", reporter.run(stop.clone())),
             supervisor.permanent("the pings of the other nodes", pings),
             supervisor.permanent("the change of the election timings", elections),
+            supervisor.permanent("the measurement of commits", commits),
             supervisor.permanent("the membership reconciler", membership.run(stop.clone())),
             // It is vital, because a stale observation could move an address.
             supervisor.permanent("the monitor of the paths", inputs.paths.run()),

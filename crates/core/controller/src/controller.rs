@@ -145,6 +145,7 @@ impl Controller {
         let mut effects = Vec::new();
         self.sync_with_state(state);
         self.judge_routes(now, wall, state);
+        self.note_isolation(now, wall, state);
         self.clock
             .observe(now, wall, state, self.me, self.leading.is_some());
 
@@ -361,6 +362,7 @@ impl Controller {
         state: &'a State,
     ) -> Option<View<'a>> {
         Some(View {
+            leader: self.me,
             leader_term: self.leader_term.as_ref()?,
             index: &self.index,
             state,
@@ -397,6 +399,7 @@ impl Controller {
         };
 
         let view = View {
+            leader: self.me,
             leader_term,
             index: &index,
             state,
@@ -453,6 +456,16 @@ impl Controller {
         }
         if let Some(leader_term) = &mut self.leader_term {
             leader_term.routes = routes;
+        }
+    }
+
+    /// Records that this leader has no contact with a majority, if that is so.
+    fn note_isolation(&mut self, now: BootTime, wall: WallTime, state: &State) {
+        let view = self.leader_view(now, wall, state);
+        if view.is_some_and(|view| view.is_isolated())
+            && let Some(leader_term) = &mut self.leader_term
+        {
+            leader_term.isolated_at = Some(now);
         }
     }
 
@@ -621,6 +634,7 @@ impl Controller {
                 return;
             };
             let timers = difference::timers(&view, ip);
+            let record = difference::service_record(&view, ip, timers.is_some());
             let needs_announcement = Outside::of(&view, ip).needs_announcement();
 
             let Some(LeaderTerm { placement, .. }) = &mut self.leader_term else {
@@ -630,6 +644,9 @@ impl Controller {
                 placement.unreached.insert(ip.name.clone());
             } else {
                 placement.unreached.remove(&ip.name);
+            }
+            if let Some(record) = record {
+                placement.service_records.insert(ip.name.clone(), record);
             }
             if let Some(timers) = timers {
                 placement.differences.insert(ip.name.clone(), timers);

@@ -595,8 +595,10 @@ impl EvaluationPass<'_> {
                     why: transfer.why,
                 };
                 self.effects.push(ControllerEffect::Notice(notice));
-                self.effects
-                    .push(ControllerEffect::TransferLeadership { to: transfer.to });
+                self.effects.push(ControllerEffect::TransferLeadership {
+                    to: transfer.to,
+                    is_urgent: transfer.is_urgent,
+                });
             }
         }
     }

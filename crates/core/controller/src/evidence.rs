@@ -5,6 +5,7 @@ pub(crate) mod contact;
 pub(crate) mod grade;
 pub(crate) mod index;
 pub(crate) mod leader_term;
+pub(crate) mod links;
 pub(crate) mod partial_partition;
 pub(crate) mod routes;
 pub(crate) mod service;

@@ -118,6 +118,8 @@ pub enum ControllerEffect {
     TransferLeadership {
         /// The new leader.
         to: NodeId,
+        /// Whether the transfer is worth the risk of an election, because clients depend on it.
+        is_urgent: bool,
     },
     /// Publish a notice for operators.
     Notice(Notice),

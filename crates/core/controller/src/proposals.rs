@@ -248,6 +248,7 @@ impl Controller {
         };
 
         let view = View {
+            leader: self.me,
             leader_term,
             index: &self.index,
             state,

@@ -77,8 +77,10 @@ pub struct NodeReport {
     /// them.
     pub peers_heard: BTreeSet<NodeId>,
     /// The recent round trips to the voters, as far as several pings confirm them. The entry for
-    /// the node itself is the time of a write to its disk.
+    /// the node itself is the time of a commit to its log.
     pub round_trips: BTreeMap<NodeId, RoundTrip>,
+    /// Further results for the links to the voters. An older node sends none.
+    pub links: BTreeMap<NodeId, LinkView>,
     /// All of the node's health votes; `None` leaves them unchanged. Nodes send it before
     /// [`Format::SCALE`].
     pub upstreams: Option<Vec<UpstreamView>>,
@@ -116,6 +118,17 @@ pub enum RoundTrip {
     Takes(Duration),
     /// The pings time out.
     Unanswered,
+}
+
+/// A node's view of its link to a voter.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LinkView {
+    /// Time since the node sent the last ping that got a response.
+    pub answered_age: Option<Duration>,
+    /// Whether pings are lost again and again.
+    pub is_unsteady: bool,
+    /// Whether only small packets pass.
+    pub loses_large_packets: bool,
 }
 
 /// A time in which a node knew of no quorum and served no address. It includes a time in which the
@@ -368,6 +381,7 @@ impl NodeReport {
             store: StoreView::Embedded,
             peers_heard: BTreeSet::new(),
             round_trips: BTreeMap::new(),
+            links: BTreeMap::new(),
             upstreams: None,
             vote_changes: Box::default(),
             floating_ips: BTreeMap::new(),

@@ -103,6 +103,23 @@ pub struct ReportRequest {
     /// A revision at which the host had connections of `primary_only` routes only at their writers.
     #[prost(uint64, tag = "57")]
     pub writers_followed: u64,
+    /// Further results for the links to the voters.
+    #[prost(message, repeated, tag = "58")]
+    pub links: ::prost::alloc::vec::Vec<ReportedLink>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedLink {
+    #[prost(uint64, tag = "1")]
+    pub voter: u64,
+    /// Time since the node sent the last ping that got a response.
+    #[prost(uint64, optional, tag = "2")]
+    pub answered_age_ms: ::core::option::Option<u64>,
+    /// Whether pings are lost again and again.
+    #[prost(bool, tag = "3")]
+    pub unsteady: bool,
+    /// Whether only small packets pass.
+    #[prost(bool, tag = "4")]
+    pub loses_large_packets: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedRoundTrip {

@@ -484,11 +484,16 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
             }
             // The controller prefers a leader that has no fault and is outside the owner's
             // datacentre.
-            ControllerEffect::TransferLeadership { to } => {
+            ControllerEffect::TransferLeadership { to, is_urgent } => {
                 let raft = self.raft.clone();
                 let peers = self.peers.clone();
                 drop(M::spawn(async move {
-                    match transfer_leadership_to(&raft, &peers, to).await {
+                    let transferred = if is_urgent {
+                        raft.give_up_leadership(to).await
+                    } else {
+                        transfer_leadership_to(&raft, &peers, to).await
+                    };
+                    match transferred {
                         Ok(()) => tracing::info!(%to, "leadership transferred"),
                         Err(error) => tracing::info!(%to, %error, "leadership transfer failed"),
                     }

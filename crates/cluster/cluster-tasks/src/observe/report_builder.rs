@@ -163,6 +163,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             store: self.store(),
             peers_heard,
             round_trips: context.margins.reported_round_trips(),
+            links: context.margins.reported_links(M::boot_now()),
             floating_ips: state
                 .spec
                 .as_ref()

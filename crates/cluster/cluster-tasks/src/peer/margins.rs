@@ -2,10 +2,10 @@
 //! to the voters.
 
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_controller::report::RoundTrip;
+use twinsite_controller::report::{LinkView, RoundTrip};
 use twinsite_model::{BootTime, NodeId};
 
 /// Upper ends of the histogram's buckets, in milliseconds. They include the limits of each profile.
@@ -39,6 +39,10 @@ const PINGS: usize = 15;
 const RECENT_PINGS: usize = 5;
 /// Number of unanswered pings in a row after which a voter counts as unreachable.
 const UNANSWERED_PINGS: usize = 3;
+/// Number of interruptions that make a link unsteady. A cut or a restart is only one.
+const INTERRUPTIONS_MIN: usize = 3;
+/// Number of answered pings in a row that end the count of interruptions.
+const STEADY_AFTER: usize = 8;
 
 /// The measurements of this process. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -51,8 +55,10 @@ struct Samples {
     /// Time of the last renewal.
     renewed_at: BootTime,
     links: BTreeMap<NodeId, LinkSamples>,
-    /// This node, and the time of a write to its disk.
+    /// This node, and the time of a commit to its log.
     write_time: Option<(NodeId, RoundTrip)>,
+    /// The voters to which only small packets pass.
+    behind_black_hole: BTreeSet<NodeId>,
 }
 
 /// The results of the pings to one voter.
@@ -62,6 +68,12 @@ struct LinkSamples {
     round_trips: VecDeque<Duration>,
     /// Number of pings since the last response.
     unanswered: usize,
+    /// Number of responses since the last unanswered ping.
+    answered: usize,
+    /// Number of unanswered pings that followed a response, since the link was last steady.
+    interruptions: usize,
+    /// Time at which the last answered ping was sent.
+    answered_ping_at: Option<BootTime>,
     /// The start and the longest recent round trip of each day, the oldest first.
     days: Vec<(BootTime, Duration)>,
 }
@@ -128,6 +140,11 @@ impl Margins {
         samples.forget_old_days(now);
         let link = samples.links.entry(voter).or_default();
         link.unanswered = 0;
+        link.answered = link.answered.saturating_add(1);
+        if link.answered >= STEADY_AFTER {
+            link.interruptions = 0;
+        }
+        link.answered_ping_at = Some(now - time);
         link.round_trips.truncate(PINGS - 1);
         link.round_trips.push_front(time);
 
@@ -138,14 +155,37 @@ impl Margins {
         }
     }
 
-    /// Sets the time that several writes to this node's disk have each taken. A voter's own
-    /// acknowledgement takes that long, so reports have it as the round trip to `me`.
-    pub fn set_write_time(&self, me: NodeId, time: Duration) {
+    /// Sets the time of a commit to this node's log. A voter's own acknowledgement takes that long,
+    /// so reports have it as the round trip to `me`.
+    pub(crate) fn set_write_time(&self, me: NodeId, time: Duration) {
         self.0.lock().write_time = Some((me, RoundTrip::Takes(time)));
     }
 
     pub(crate) fn record_unanswered(&self, voter: NodeId) {
-        self.0.lock().links.entry(voter).or_default().unanswered += 1;
+        let mut samples = self.0.lock();
+        let link = samples.links.entry(voter).or_default();
+        link.interruptions += usize::from(link.answered > 0);
+        link.answered = 0;
+        link.unanswered += 1;
+    }
+
+    /// Sets the voters to which only small packets pass.
+    pub fn set_black_holes(&self, voters: BTreeSet<NodeId>) {
+        self.0.lock().behind_black_hole = voters;
+    }
+
+    /// Returns this node's view of its link to each voter, apart from the round trip.
+    pub(crate) fn reported_links(&self, now: BootTime) -> BTreeMap<NodeId, LinkView> {
+        let samples = self.0.lock();
+        let views = samples.links.iter().map(|(voter, link)| {
+            let view = LinkView {
+                answered_age: link.answered_ping_at.map(|at| now.since(at)),
+                is_unsteady: link.interruptions >= INTERRUPTIONS_MIN,
+                loses_large_packets: samples.behind_black_hole.contains(voter),
+            };
+            (*voter, view)
+        });
+        views.collect()
     }
 
     /// Returns an estimate of the round trip to each voter that has ever responded.
@@ -270,6 +310,24 @@ mod tests {
             margins.reported_round_trips()[&NodeId(1)],
             RoundTrip::Unanswered
         );
+    }
+
+    #[test]
+    fn repeated_losses_make_a_link_unsteady_and_one_cut_does_not() {
+        let is_unsteady_after = |pings: &str| {
+            let margins = Margins::default();
+            let now = BootTime(DAY);
+            for ping in pings.chars() {
+                match ping {
+                    '+' => margins.record_round_trip(now, NodeId(1), Duration::ZERO),
+                    _ => margins.record_unanswered(NodeId(1)),
+                }
+            }
+            margins.reported_links(now)[&NodeId(1)].is_unsteady
+        };
+        assert!(is_unsteady_after("+-++-+--+++"));
+        assert!(!is_unsteady_after("+-++-+--++++++++"));
+        assert!(!is_unsteady_after("+----------+"));
     }
 
     #[test]

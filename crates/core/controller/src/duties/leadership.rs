@@ -1,9 +1,12 @@
 //! Leader placement. The Raft leader should be outside the owner's site, so that the owner's
 //! failure needs no election. A leader with a faulty disk, a wrong clock or no free file
-//! descriptors steps down. So does a leader in a partial partition.
+//! descriptors steps down. So does one that is no sound voter, or that lacks a link which clients
+//! depend on.
 
-use crate::evidence::partial_partition;
+mod reach;
+
 use crate::evidence::view::View;
+use crate::evidence::voters::{self, VoterCount};
 use crate::moves::difference;
 use crate::report::{FaultKind, NodeReport};
 use std::collections::BTreeMap;
@@ -17,6 +20,9 @@ const QUARANTINE_AFTER_FAULT: Duration = Duration::from_mins(2);
 /// Time in which a node steps down only once for its descriptors. A client can cause that fault at
 /// each leader in turn.
 const DESCRIPTORS_INTERVAL: Duration = Duration::from_hours(1);
+/// Time in which a node hands over only once in search of a standby. That standby may be no better,
+/// and its leader would then search too.
+const SEARCH_INTERVAL: Duration = Duration::from_mins(2);
 
 impl NodeReport {
     /// Returns the reported fault that hinders a leader, if any. One that no client can cause comes
@@ -76,6 +82,8 @@ pub(crate) enum TransferDecision {
 pub(crate) struct Transfer {
     pub(crate) to: NodeId,
     pub(crate) why: String,
+    /// Whether clients depend on the transfer.
+    pub(crate) is_urgent: bool,
 }
 
 /// A node's cost as leader. The fields are compared in this order, and lower is better.
@@ -107,6 +115,8 @@ pub(crate) struct TransferPlanner {
     faulty_at: BTreeMap<NodeId, BootTime>,
     /// Time of the last attempt.
     tried_at: Option<BootTime>,
+    /// Term and time of the last attempt in search of a standby.
+    tried_for_standby: Option<(u64, BootTime)>,
     /// Term and time of the last attempt because of descriptors.
     tried_for_descriptors: Option<(u64, BootTime)>,
 }
@@ -115,15 +125,72 @@ impl TransferPlanner {
     /// Decides whether another node should take over the leadership now, and records the attempt.
     pub(crate) fn next(&mut self, view: &View<'_>, me: NodeId) -> TransferDecision {
         self.observe(view, me);
-        let timing = view.timing;
-        let interval = transfer_interval(view);
 
-        // The owner cannot renew its lease at this leader, so the precautions below protect no one.
-        let has_just_tried = self.tried_at.is_some_and(|at| view.now < at + timing.lease);
-        if !has_just_tried && let Some(transfer) = across_partition(view, me) {
+        let has_just_tried = self
+            .tried_at
+            .is_some_and(|at| view.now < at + view.timing.lease);
+        if !has_just_tried && let Some(transfer) = self.urgent_transfer(view) {
             self.tried_at = Some(view.now);
             return TransferDecision::Transfer(transfer);
         }
+
+        // Routine reports cause no evaluation of the leadership.
+        if reach::suspects_partition(view) {
+            let check_at = Some(view.now + view.timing.renew / 2);
+            return TransferDecision::Stay { check_at };
+        }
+        self.orderly_transfer(view, me)
+    }
+
+    /// Returns a transfer that clients depend on. It waits for no quiet moment, because this leader
+    /// may be the reason why none comes.
+    fn urgent_transfer(&mut self, view: &View<'_>) -> Option<Transfer> {
+        if let Some(transfer) = self.step_down(view).or_else(|| reach::towards_owner(view)) {
+            return Some(transfer);
+        }
+
+        if self.has_tried(view, self.tried_for_standby, SEARCH_INTERVAL) {
+            return None;
+        }
+        let transfer = reach::towards_standby(view)?;
+        self.tried_for_standby = Some((self.term, view.now));
+        Some(transfer)
+    }
+
+    /// Returns a transfer to a sound voter, if this leader's commits or links are not sound.
+    fn step_down(&self, view: &View<'_>) -> Option<Transfer> {
+        // A fault that the node reports itself has its own pace, in `orderly_transfer`.
+        if fault_of(view, view.leader).is_some() {
+            return None;
+        }
+        let fault = voters::unfit_to_lead(view, view.leader)?;
+
+        // While no client suffers, only a voter that has been well for a while will do. Otherwise a
+        // network at the limit would pass the leadership around.
+        let is_proven = |node| {
+            self.eligible_at(view, node)
+                .is_some_and(|at| view.now >= at)
+        };
+        let can_wait = owners_are_healthy(view);
+        let best = view
+            .voters()
+            .filter(|node| can_take_over(view, node.id) && (is_proven(node.id) || !can_wait))
+            .min_by_key(|node| {
+                let out_of_reach = reach::owners_out_of_reach(view, node.id);
+                (out_of_reach, !is_proven(node.id), leader_cost(view, node))
+            })?;
+
+        Some(Transfer {
+            to: best.id,
+            why: format!("{} steps down: {fault}", view.name(view.leader)),
+            is_urgent: true,
+        })
+    }
+
+    /// Decides on a transfer that can wait for a quiet moment.
+    fn orderly_transfer(&mut self, view: &View<'_>, me: NodeId) -> TransferDecision {
+        let timing = view.timing;
+        let interval = transfer_interval(view);
 
         // A failed transfer leaves the cluster leaderless for up to two elections, which must fit
         // into a lease. Otherwise the owners could not renew in time, and would stop serving.
@@ -153,6 +220,10 @@ impl TransferPlanner {
             return TransferDecision::Stay { check_at: deadline };
         }
 
+        // Without a spare voter, one late vote would leave the cluster without a leader.
+        if fault.is_none() && VoterCount::of(view, me).tolerated_failures() == 0 {
+            return TransferDecision::Stay { check_at: None };
+        }
         self.transfer_to_best(view, me, fault)
     }
 
@@ -198,7 +269,11 @@ impl TransferPlanner {
                 best.name
             ),
         };
-        TransferDecision::Transfer(Transfer { to: best.id, why })
+        TransferDecision::Transfer(Transfer {
+            to: best.id,
+            why,
+            is_urgent: false,
+        })
     }
 
     /// Records which voters are well. A full evaluation runs whenever a report goes stale, so no
@@ -221,6 +296,10 @@ impl TransferPlanner {
                 self.well_since.remove(&voter.id);
                 continue;
             }
+            if voters::unfit_to_lead(view, voter.id).is_some() {
+                self.well_since.remove(&voter.id);
+                continue;
+            }
 
             let was_well = self
                 .well_since
@@ -233,18 +312,23 @@ impl TransferPlanner {
         }
     }
 
-    /// Whether this kind of fault may move the leadership now. An attempt in the current term has
-    /// failed, and does not count.
+    /// Whether this kind of fault may move the leadership now.
     fn may_step_down(&self, view: &View<'_>, kind: FaultKind) -> bool {
-        let is_recent = |(term, at)| term != self.term && view.now < at + DESCRIPTORS_INTERVAL;
-        kind != FaultKind::Descriptors || !self.tried_for_descriptors.is_some_and(is_recent)
+        kind != FaultKind::Descriptors
+            || !self.has_tried(view, self.tried_for_descriptors, DESCRIPTORS_INTERVAL)
+    }
+
+    /// Whether an attempt has ended a term of this node within `time`. An attempt in the current
+    /// term has failed, and does not count.
+    fn has_tried(&self, view: &View<'_>, attempt: Option<(u64, BootTime)>, time: Duration) -> bool {
+        attempt.is_some_and(|(term, at)| term != self.term && view.now < at + time)
     }
 
     /// Returns the other voters that are well and could lead, each with the time from which the
     /// voter is eligible.
     fn successors<'a>(&self, view: &View<'a>, me: NodeId) -> Vec<(&'a NodeSpec, BootTime)> {
         view.voters()
-            .filter(|node| node.id != me && can_lead(view, me, node.id))
+            .filter(|node| can_lead(view, me, node.id))
             .filter_map(|node| Some((node, self.eligible_at(view, node.id)?)))
             .collect()
     }
@@ -258,24 +342,6 @@ impl TransferPlanner {
             .map(|at| *at + QUARANTINE_AFTER_FAULT);
         Some((*since + transfer_interval(view)).max(after_fault.unwrap_or_default()))
     }
-}
-
-/// Returns a transfer to a voter that reaches an owner from which this leader is cut off.
-fn across_partition(view: &View<'_>, me: NodeId) -> Option<Transfer> {
-    let is_able =
-        |node: &NodeId| *node != me && fault_of(view, *node).is_none() && can_lead(view, me, *node);
-
-    view.serving_nodes().find_map(|owner| {
-        let partition = partial_partition::around(view, owner.id)?;
-        let to = partition.bridges.into_iter().find(is_able)?;
-        let why = format!(
-            "{} reaches {}, and {} does not",
-            view.name(to),
-            owner.name,
-            view.name(me)
-        );
-        Some(Transfer { to, why })
-    })
 }
 
 fn fault_of<'a>(view: &View<'a>, node: NodeId) -> Option<(FaultKind, &'a str)> {
@@ -302,26 +368,42 @@ fn owners_are_healthy(view: &View<'_>) -> bool {
         })
 }
 
-/// Whether a node is live, caught up, and reaches a quorum and every voter that this leader
-/// reaches. In a partial partition, a leader that reaches fewer nodes would consider the others
-/// dead. A voter with a fault does not count for that quorum, because it may be unable to store its
-/// vote or to accept the connection.
+/// Whether another voter is sound, and reaches a quorum now. A voter with a fault does not count
+/// for that quorum, because it may be unable to store its vote or to accept the connection.
+fn can_take_over(view: &View<'_>, node: NodeId) -> bool {
+    let Some(report) = view.contact(node).heard() else {
+        return false;
+    };
+    if node == view.leader || report.draining || report.leader_fault().is_some() {
+        return false;
+    }
+
+    let supporters = view
+        .voters()
+        .filter(|voter| hears(report, voter.id) && fault_of(view, voter.id).is_none());
+    let reaches_quorum = supporters.count() > view.voters().count() / 2;
+    reaches_quorum && voters::unfit_to_lead(view, node).is_none()
+}
+
+/// Whether a voter can take over, has caught up, and reaches every voter that this leader reaches.
+/// In a partial partition, a leader that reaches fewer nodes would consider the others dead.
 fn can_lead(view: &View<'_>, me: NodeId, node: NodeId) -> bool {
     let Some(report) = view.contact(node).heard() else {
         return false;
     };
 
-    let hears = |other: NodeId| other == node || report.peers_heard.contains(&other);
-    let supporters = view
-        .voters()
-        .filter(|voter| hears(voter.id) && fault_of(view, voter.id).is_none());
-    let reaches_quorum = supporters.count() > view.voters().count() / 2;
-
     let leader_hears = |voter: &NodeSpec| voter.id == me || !view.contact(voter.id).is_silent();
     let hears_no_less = view
         .voters()
-        .all(|voter| !leader_hears(voter) || hears(voter.id));
+        .all(|voter| !leader_hears(voter) || hears(report, voter.id));
 
     let has_caught_up = report.applied >= view.state.revision;
-    !report.draining && has_caught_up && reaches_quorum && hears_no_less
+    has_caught_up
+        && hears_no_less
+        && can_take_over(view, node)
+        && reach::reaches_owners_of_leader(view, node)
+}
+
+fn hears(report: &NodeReport, node: NodeId) -> bool {
+    node == report.node || report.peers_heard.contains(&node)
 }

@@ -7,7 +7,7 @@ mod reports;
 mod restarts;
 mod timeline;
 
-pub(crate) use placement::DifferenceTimers;
+pub(crate) use placement::{DifferenceTimer, DifferenceTimers, ServiceRecord};
 pub(crate) use proposals::{PendingProposal, Subject};
 pub(crate) use reports::ReportChange;
 
@@ -38,6 +38,8 @@ pub(crate) struct LeaderTerm {
     /// Whether the local state includes everything committed before the election, in particular the
     /// longest lease that an earlier leader may have granted.
     pub(crate) caught_up: bool,
+    /// The last time at which this leader had no contact with a majority.
+    pub(crate) isolated_at: Option<BootTime>,
     /// Time of the next scheduled evaluation.
     pub(crate) wake: Option<BootTime>,
     /// The floating IPs of the last observed state.
@@ -71,6 +73,7 @@ impl LeaderTerm {
             term,
             elected_at: now,
             caught_up: false,
+            isolated_at: None,
             wake: Some(now),
             floating_ips: SharedMap::new(),
             lease_manager,

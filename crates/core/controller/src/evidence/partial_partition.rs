@@ -1,14 +1,14 @@
-//! Finds a *partial partition*: the leader has lost contact with the owner of a routed first
-//! entrance, while another voter still reaches that owner.
+//! Finds a *partial partition*: the leader has lost contact with an owner, while another voter, a
+//! *bridge*, still reaches that owner.
 //!
-//! A failover would split the meetings until the provider has moved the address, because the second
-//! entrance follows the new owner immediately. So the leader waits briefly, and hands the
-//! leadership to the other voter.
+//! The owner still serves, and a failover would disconnect its clients. So the leader waits
+//! briefly, and hands the leadership to a bridge.
 
+use super::links;
 use super::view::View;
-use crate::report::{ping_interval, report_interval};
+use crate::report::report_interval;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{BootTime, NodeId};
+use twinsite_model::{BootTime, DisabledRule, NodeId};
 
 /// A suspected partial partition.
 pub(crate) struct PartialPartition {
@@ -17,46 +17,86 @@ pub(crate) struct PartialPartition {
     pub(crate) bridges: Vec<NodeId>,
     /// The time from which the owner counts as silent in any case.
     pub(crate) deadline: BootTime,
+    /// Whether the owner's failover waits. A routed address waits on a mere suspicion, because its
+    /// owner serves without a lease, and its move takes long.
+    pub(crate) delays_failover: bool,
 }
 
-/// Returns the partial partition between the leader and a node, if one is suspected.
+/// Returns the partial partition between the leader and an owner, if one is suspected.
 pub(crate) fn around(view: &View<'_>, node: NodeId) -> Option<PartialPartition> {
-    // A leader that has never heard the node does not wait. So a node that only answers pings
-    // cannot send the leadership in circles.
-    let (last_report_at, _) = view.leader_term.reports.latest(node)?;
-
-    // The silence began within one report interval. A voter lists a dead node until its next ping
-    // has timed out, and that news must still travel.
-    let timing = view.timing;
-    let detection_time = 2 * ping_interval(timing) + timing.round_trip_max();
-    let certain_at = last_report_at + report_interval(timing) + detection_time;
-    let deadline = certain_at + timing.lease;
-
-    let is_unheard = view.report_of_any_incarnation(node).is_none();
-    if !is_unheard || view.now >= deadline || !owns_routed_first_entrance(view, node) {
+    if view.report_of_any_incarnation(node).is_some() || !view.settled() {
+        return None;
+    }
+    if DisabledRule::OwnerBehindBridgeReplaced.is_seeded() {
         return None;
     }
 
-    let mut bridges: Vec<_> = view
-        .voters()
-        .filter_map(|voter| view.report_of_any_incarnation(voter.id))
-        .filter(|report| report.peers_heard.contains(&node))
-        .map(|report| report.node)
-        .collect();
-    if bridges.is_empty() {
+    owned_addresses(view, node).next()?;
+    let is_routed = owned_addresses(view, node).any(|ip| ip.provider.is_routed());
+    let silent_since = silence_began_by(view, node);
+    let deadline = if is_routed {
+        silent_since + view.timing.detection_time()
+    } else {
+        silent_since + 2 * view.timing.lease
+    };
+
+    // A node that only answers pings would send the leadership in circles.
+    let answers_leader = links::is_answered_after(view, view.leader, node, silent_since);
+    if view.now >= deadline || answers_leader {
         return None;
     }
 
-    bridges.retain(|voter| {
-        let latest = view.leader_term.reports.latest(*voter);
-        latest.is_some_and(|(arrived, _)| arrived >= certain_at)
-    });
-    Some(PartialPartition { bridges, deadline })
+    let bridges = bridges_to(view, node);
+    let lacks_link = |voter: NodeId| {
+        let may_reach = bridges.contains(&voter) || links::reaches(view, voter, node);
+        voter == view.leader || (view.report_of_any_incarnation(voter).is_some() && !may_reach)
+    };
+    let without_link = view.voters().filter(|voter| lacks_link(voter.id));
+    if without_link.count() > view.voters().count() / 2 {
+        return None;
+    }
+
+    Some(PartialPartition {
+        delays_failover: is_routed || !bridges.is_empty(),
+        bridges,
+        deadline,
+    })
 }
 
-fn owns_routed_first_entrance(view: &View<'_>, node: NodeId) -> bool {
-    let is_owned = |ip: &FloatingIpSpec| view.owner(&ip.name).is_some_and(|it| it.node == node);
-    let ips = view.spec.floating_ips.iter();
-    ips.filter_map(|second| view.spec.first_entrance(second))
-        .any(|first| first.provider.is_routed() && is_owned(first))
+/// Returns the voters that have certainly reached a node on a sound link, after that node's silence
+/// towards the leader began.
+pub(crate) fn bridges_to(view: &View<'_>, node: NodeId) -> Vec<NodeId> {
+    let silent_since = silence_began_by(view, node);
+    let is_bridge = |voter: &NodeId| {
+        *voter != view.leader
+            && view.report_of_any_incarnation(*voter).is_some()
+            && links::is_answered_after(view, *voter, node, silent_since)
+            && links::fault(view, *voter, node).is_none()
+    };
+    view.voters().map(|it| it.id).filter(is_bridge).collect()
+}
+
+/// Returns the time by which the node's next report or renewal was due.
+fn silence_began_by(view: &View<'_>, node: NodeId) -> BootTime {
+    let term = view.leader_term;
+    let reported_at = term.reports.latest(node).map_or(term.elected_at, |it| it.0);
+    let renewals = owned_addresses(view, node).filter_map(|ip| {
+        let token = view.owner(&ip.name)?.token;
+        term.lease_manager.last_renewal(&ip.name, token)
+    });
+    renewals
+        .map(|renewed_at| renewed_at + view.timing.renew)
+        .fold(reported_at + report_interval(view.timing), BootTime::max)
+}
+
+/// Returns the addresses that a node owns, and that a failover could take from it.
+pub(crate) fn owned_addresses<'a>(
+    view: &View<'a>,
+    node: NodeId,
+) -> impl Iterator<Item = &'a FloatingIpSpec> + use<'a> {
+    let view = *view;
+    view.spec.floating_ips.iter().filter(move |ip| {
+        let owner = view.owner(&ip.name);
+        !ip.is_fixed() && owner.is_some_and(|owner| owner.node == node && !owner.revoked)
+    })
 }

@@ -20,6 +20,8 @@ const FIRST_PROBES_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The inputs that a decision may read.
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
+    /// This node. The view of a follower has no evidence.
+    pub(crate) leader: NodeId,
     pub(crate) leader_term: &'a LeaderTerm,
     pub(crate) index: &'a Index,
     pub(crate) state: &'a State,
@@ -47,7 +49,9 @@ impl<'a> View<'a> {
             }
         }
 
-        if let Some(partition) = partial_partition::around(self, node) {
+        if let Some(partition) = partial_partition::around(self, node)
+            && partition.delays_failover
+        {
             return Contact::Awaited {
                 until: partition.deadline,
             };
@@ -247,9 +251,28 @@ impl<'a> View<'a> {
             .timeline
             .owner_seen(ip, owner.token)
             .unwrap_or(self.now);
-        self.leader_term
-            .lease_manager
-            .silent_at(ip, owner, seen, self.timing)
+        let leases = &self.leader_term.lease_manager;
+        let silent_at = leases.silent_at(ip, owner, seen, self.timing);
+
+        // While this leader was isolated, a silence said nothing about the owner. The owner of a
+        // routed address may have served all the time.
+        let is_routed = || self.ip(ip).is_some_and(|ip| ip.provider.is_routed());
+        match self.leader_term.isolated_at.filter(|_| is_routed()) {
+            Some(isolated_at) => silent_at.max(isolated_at + self.timing.lease),
+            None => silent_at,
+        }
+    }
+
+    /// Whether most voters neither report to this leader nor answer its pings.
+    pub(crate) fn is_isolated(&self) -> bool {
+        let Some(own) = self.report_of_any_incarnation(self.leader) else {
+            return false;
+        };
+        let in_contact = self.voters().filter(|voter| {
+            own.peers_heard.contains(&voter.id)
+                || self.report_of_any_incarnation(voter.id).is_some()
+        });
+        self.settled() && in_contact.count() <= self.voters().count() / 2
     }
 
     /// Returns the cluster's time at an earlier instant.

@@ -1,15 +1,16 @@
-//! Counts the voters that could carry a failover.
+//! Judges the voters: which of them could carry a failover, and which could lead.
 //!
 //! A voter is *sound* while it runs, stores entries, and responds to the other sound voters in
-//! time. Forecasts, alarms and the guards of operators' requests read this count. No automatic move
-//! does, and Raft still accepts the vote of an unsound voter.
+//! time. Forecasts, alarms and the guards of operators' requests read this judgement, and so does the
+//! choice of the leader. Raft still accepts the vote of an unsound voter.
 
+use super::links::{self, LinkFault};
 use super::view::View;
 use crate::report::{FaultKind, RoundTrip};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::spec::NodeKind;
-use twinsite_model::{DisabledRule, NodeId, Timing};
+use twinsite_model::{DisabledRule, NodeId};
 
 /// Time that a write may take with any timings. A busy disk needs that long.
 const WRITE_TIME_ALLOWED: Duration = Duration::from_millis(100);
@@ -32,10 +33,10 @@ pub enum VoterFault {
     CrashLoop,
     /// The voter lacks entries that were committed a lease ago.
     Lagging,
-    /// Each write to the voter's disk takes this long, so its vote would come too late.
+    /// Each commit to the voter's disk takes this long, so its vote would come too late.
     SlowDisk(Duration),
-    /// The link to another voter is too slow, or broken.
-    Distant { peer: NodeId, round_trip: RoundTrip },
+    /// The link to another voter is not sound.
+    Link { peer: NodeId, fault: LinkFault },
 }
 
 impl VoterFault {
@@ -47,13 +48,14 @@ impl VoterFault {
             Self::CrashLoop => "it keeps crashing after its start".to_owned(),
             Self::SlowDisk(time) => format!("a write to its disk takes {} ms", time.as_millis()),
             Self::Lagging => "it does not store new entries".to_owned(),
-            Self::Distant { peer, round_trip } => match round_trip {
-                RoundTrip::Takes(time) => format!(
+            Self::Link { peer, fault } => match fault {
+                LinkFault::Unsteady => format!("its link to {} loses many packets", name(*peer)),
+                LinkFault::Slow(time) => format!(
                     "its round trip to {} takes {} ms",
                     name(*peer),
                     time.as_millis()
                 ),
-                RoundTrip::Unanswered => format!("its pings to {} time out", name(*peer)),
+                LinkFault::Unanswered => format!("its pings to {} time out", name(*peer)),
             },
         }
     }
@@ -75,7 +77,7 @@ impl VoterCount {
             }
         }
 
-        while let Some((voter, fault)) = most_distant(view, &count.sound) {
+        while let Some((voter, fault)) = worst_connected(view, &count.sound) {
             count.sound.retain(|other| *other != voter);
             count.unsound.insert(voter, fault);
         }
@@ -106,7 +108,7 @@ impl VoterCount {
 
     /// Returns the time in which a sound voter gets the responses of a majority of all voters.
     pub(crate) fn quorum_round_trip(&self, view: &View<'_>, from: NodeId) -> Duration {
-        let time_to = |voter: &NodeId| response_time(view, from, *voter);
+        let time_to = |voter: &NodeId| links::response_time(view, from, *voter);
         let mut times: Vec<_> = self.sound.iter().map(time_to).collect();
         times.sort_unstable();
         times
@@ -116,26 +118,26 @@ impl VoterCount {
     }
 }
 
-/// Returns the longest round trip with which two voters carry a failover.
-pub(crate) fn round_trip_limit(timing: &Timing) -> Duration {
-    // A quorum round first waits for the heartbeat in flight. Both round trips, and a margin, must
-    // fit into its timeout.
-    let for_quorum_round = timing.election_max * 4 / 9;
-    // A renewal travels to the leader, and may wait there for two quorum rounds.
-    let for_renewal = timing.renewal_delay_max() / 7;
-    for_quorum_round
-        .min(for_renewal)
-        .max(timing.round_trip_max())
-}
-
-/// Estimates the round trip between two voters; zero without measurements.
-pub(crate) fn response_time(view: &View<'_>, one: NodeId, other: NodeId) -> Duration {
-    match round_trip(view, one, other) {
-        Some(RoundTrip::Takes(time)) => time,
-        // A ping times out after about this time.
-        Some(RoundTrip::Unanswered) => view.timing.lease / 2,
-        None => Duration::ZERO,
+/// Returns why a voter should not lead, in a clause about it. A leader needs no fault of its own,
+/// and sound links to a majority that has none either. It need not reach the other voters.
+pub(crate) fn unfit_to_lead(view: &View<'_>, voter: NodeId) -> Option<String> {
+    if let Some(fault) = own_fault(view, view.leader, voter) {
+        return Some(fault.describe(&|node| view.name(node)));
     }
+    // Votes pass in small packets, but the requests that nodes forward to a leader do not.
+    if links::is_in_black_hole(view, voter) {
+        return Some("its links drop large packets".to_owned());
+    }
+
+    // A voter that this leader does not hear may still reach another one.
+    let supports = |peer: NodeId| {
+        let peer_fault = own_fault(view, view.leader, peer);
+        peer_fault.is_none_or(|fault| fault == VoterFault::Missing)
+            && links::fault(view, voter, peer).is_none()
+    };
+    let supporters = view.voters().filter(|peer| supports(peer.id));
+    (supporters.count() <= view.voters().count() / 2)
+        .then(|| "it has no sound links to a quorum".to_owned())
 }
 
 /// Returns the time of a write to a voter's disk, which is that voter's round trip to itself.
@@ -164,20 +166,17 @@ fn own_fault(view: &View<'_>, me: NodeId, voter: NodeId) -> Option<VoterFault> {
     }
 
     let write_time = write_time(view, voter);
-    if write_time > round_trip_limit(view.timing).max(WRITE_TIME_ALLOWED) {
+    if write_time > links::round_trip_limit(view.timing).max(WRITE_TIME_ALLOWED) {
         return Some(VoterFault::SlowDisk(write_time));
     }
     view.lags(voter).then_some(VoterFault::Lagging)
 }
 
-/// Returns the voter with the most slow links to the others. In a tie, that is a witness.
-fn most_distant(view: &View<'_>, voters: &[NodeId]) -> Option<(NodeId, VoterFault)> {
-    let limit = RoundTrip::Takes(round_trip_limit(view.timing));
-    let slow_links = |voter: NodeId| {
-        let links = voters
-            .iter()
-            .filter_map(move |peer| Some((*peer, round_trip(view, voter, *peer)?)));
-        links.filter(move |(_, round_trip)| *round_trip > limit)
+/// Returns the voter with the most faulty links to the others. In a tie, that is a witness.
+fn worst_connected(view: &View<'_>, voters: &[NodeId]) -> Option<(NodeId, VoterFault)> {
+    let faulty_links = |voter: NodeId| {
+        let peers = voters.iter();
+        peers.filter_map(move |peer| Some((*peer, links::fault(view, voter, *peer)?)))
     };
     let is_witness = |voter| {
         view.node(voter)
@@ -187,21 +186,7 @@ fn most_distant(view: &View<'_>, voters: &[NodeId]) -> Option<(NodeId, VoterFaul
     let voter = voters
         .iter()
         .copied()
-        .max_by_key(|voter| (slow_links(*voter).count(), is_witness(*voter)))?;
-    let (peer, round_trip) = slow_links(voter).next()?;
-    Some((voter, VoterFault::Distant { peer, round_trip }))
-}
-
-/// Returns the better of two voters' measurements of their link. Both are needed, because the
-/// pings of one voter may date from before the start of the other.
-fn round_trip(view: &View<'_>, one: NodeId, other: NodeId) -> Option<RoundTrip> {
-    if one == other {
-        return None;
-    }
-
-    let measured = |from: NodeId, to: NodeId| {
-        let report = view.contact(from).heard()?;
-        report.round_trips.get(&to).copied()
-    };
-    Some(measured(one, other)?.min(measured(other, one)?))
+        .max_by_key(|voter| (faulty_links(*voter).count(), is_witness(*voter)))?;
+    let (peer, fault) = faulty_links(voter).next()?;
+    Some((voter, VoterFault::Link { peer, fault }))
 }

@@ -3,9 +3,10 @@
 
 use super::notice::{Alarm, Drift, Obstacle};
 use crate::evidence::grade::{self, Evidence, Impact, Outside};
+use crate::evidence::links::{self, LinkFault};
 use crate::evidence::routes;
 use crate::evidence::view::View;
-use crate::evidence::voters::{self, VoterCount, VoterFault};
+use crate::evidence::voters::{VoterCount, VoterFault};
 use crate::moves::breaker;
 use crate::moves::difference;
 use crate::moves::journal;
@@ -43,17 +44,23 @@ fn voter_alarms(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     }
 
     for (node, fault) in count.unsound {
-        if let VoterFault::Distant { peer, .. } = fault {
+        let VoterFault::Link { peer, fault } = fault else {
+            continue;
+        };
+        let peer = view.name(peer);
+        let why = match fault {
+            LinkFault::Unsteady => {
+                format!("its link to {peer} loses many packets: repair the link")
+            }
             // The measured time varies, and each new text would be a new alarm.
-            let why = format!(
-                "a response from {} takes more than {} ms: repair the link, or choose a profile \
-                 with `twinsite check --timing`",
-                view.name(peer),
-                voters::round_trip_limit(view.timing).as_millis()
-            );
-            let kind = FaultKind::Distance;
-            alarms.insert(Alarm::NodeDegraded { node, kind, why });
-        }
+            LinkFault::Slow(_) | LinkFault::Unanswered => format!(
+                "a response from {peer} takes more than {} ms: repair the link, or choose a \
+                 profile with `twinsite check --timing`",
+                links::round_trip_limit(view.timing).as_millis()
+            ),
+        };
+        let kind = FaultKind::Distance;
+        alarms.insert(Alarm::NodeDegraded { node, kind, why });
     }
     alarms
 }

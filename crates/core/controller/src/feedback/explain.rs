@@ -6,9 +6,10 @@ use super::explanation::{
 use super::prediction;
 use crate::evidence::grade::{self, Impact};
 use crate::evidence::leader_term::Subject;
+use crate::evidence::links::round_trip_limit;
 use crate::evidence::site_health;
 use crate::evidence::view::View;
-use crate::evidence::voters::{VoterCount, VoterFault, round_trip_limit};
+use crate::evidence::voters::{VoterCount, VoterFault};
 use crate::moves::placement::{self, BlockedMove, PlacementDecision, Preference};
 use crate::moves::rules::{self, MoveUrgency};
 use crate::moves::{difference, journal, provider_calls};

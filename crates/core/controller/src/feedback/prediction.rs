@@ -1,6 +1,7 @@
 //! Predicts the outage of an address: from the statistics of past moves if there are enough, and
 //! otherwise from the timings.
 
+use crate::evidence::links;
 use crate::evidence::view::View;
 use crate::evidence::voters::{self, VoterCount};
 use std::time::Duration;
@@ -104,7 +105,7 @@ impl QuorumDelays {
         let commit = |leader| survivors.quorum_round_trip(view, leader) + storing;
         let failover = |leader| {
             FAILOVER_ROUND_TRIPS * commit(leader)
-                + TARGET_ROUND_TRIPS * voters::response_time(view, leader, target)
+                + TARGET_ROUND_TRIPS * links::response_time(view, leader, target)
         };
         if let Some(leader) = leader {
             return Self(failover(leader));

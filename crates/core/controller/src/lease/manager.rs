@@ -44,8 +44,8 @@ struct QuorumRound {
 #[derive(Debug, Clone, Default)]
 struct AddressLeases {
     grant: Option<Grant>,
-    /// Arrival times of the owner's unanswered renewals.
-    pending_renewals: BTreeMap<CallId, BootTime>,
+    /// The token and the arrival time of the owner's last renewal, whatever its answer was.
+    last_renewal: Option<(Token, BootTime)>,
     /// Time since which the owner has been reporting no lease despite a grant.
     misses_grants_since: Option<BootTime>,
     released: BTreeMap<(Token, Incarnation), ReleaseSource>,
@@ -143,7 +143,7 @@ impl LeaseManager {
             return grant_outcome;
         }
 
-        self.note_arrival(now, state, call, &renewal);
+        self.note_arrival(now, state, &renewal);
         self.waiting.push((call, renewal));
         if DisabledRule::GrantFromOlderRound.is_seeded()
             && let Some(running) = &mut self.round
@@ -155,10 +155,10 @@ impl LeaseManager {
         grant_outcome
     }
 
-    /// Records what the committed owner's renewal shows, for [`Self::silent_at`]. A waiting renewal
+    /// Records what the committed owner's renewal shows, for [`Self::silent_at`]. Each renewal
     /// shows that the owner lives. But an owner that still has no lease after a grant does not get
     /// the responses.
-    fn note_arrival(&mut self, now: BootTime, state: &State, call: CallId, renewal: &Renewal) {
+    fn note_arrival(&mut self, now: BootTime, state: &State, renewal: &Renewal) {
         let leases = self.addresses.entry(renewal.ip.clone()).or_default();
         let is_from_owner = state
             .owner(&renewal.ip)
@@ -167,7 +167,7 @@ impl LeaseManager {
             return;
         }
 
-        leases.pending_renewals.insert(call, now);
+        leases.last_renewal = Some((renewal.token, now));
         let was_granted = leases
             .grant
             .is_some_and(|grant| grant.token == renewal.token);
@@ -207,7 +207,6 @@ impl LeaseManager {
         };
 
         for (call, renewal) in done.judged {
-            self.forget_call(&renewal.ip, call);
             match outcome {
                 Ok(()) => self.answer(now, timing, state, (call, renewal), &mut grant_outcome),
                 Err(QuorumRoundError) => {
@@ -233,17 +232,10 @@ impl LeaseManager {
             return grant_outcome;
         };
         for (call, renewal) in lost.judged {
-            self.forget_call(&renewal.ip, call);
             grant_outcome.refuse(call, &renewal, RenewalRefusal::NoQuorum);
         }
         grant_outcome.start = self.start_round(now, next);
         grant_outcome
-    }
-
-    fn forget_call(&mut self, ip: &FloatingIpName, call: CallId) {
-        if let Some(leases) = self.addresses.get_mut(ip) {
-            leases.pending_renewals.remove(&call);
-        }
     }
 
     /// Grants or rejects a renewal, based on the quorum-confirmed state. Adds the answer and any
@@ -410,6 +402,12 @@ impl LeaseManager {
         (grant.token == token).then_some(grant.at)
     }
 
+    /// Returns the arrival time of the last renewal for the token in this term.
+    pub(crate) fn last_renewal(&self, ip: &FloatingIpName, token: Token) -> Option<BootTime> {
+        let (renewed, arrived) = self.addresses.get(ip)?.last_renewal?;
+        (renewed == token).then_some(arrived)
+    }
+
     /// Returns the time at which every lease has expired on every clock within the drift bound,
     /// assuming no further grants.
     pub(crate) fn fence_at(&self, ip: &FloatingIpName) -> BootTime {
@@ -431,7 +429,7 @@ impl LeaseManager {
     }
 
     /// Returns the time at which the owner counts as silent: all grants have expired by this
-    /// leader's clock, and no renewal is pending. An owner that keeps renewing but reports no lease
+    /// leader's clock, and no renewal has arrived for a lease. An owner that keeps renewing but reports no lease
     /// is not receiving the responses, and also counts as silent. `seen` is the time at which this
     /// term first saw it as the owner.
     pub(crate) fn silent_at(
@@ -457,8 +455,8 @@ impl LeaseManager {
         {
             silent_at = silent_at.max(grant.ended);
         }
-        if let Some(last_arrival) = leases.pending_renewals.values().max() {
-            silent_at = silent_at.max(*last_arrival + timing.lease);
+        if let Some(arrived) = self.last_renewal(ip, owner.token) {
+            silent_at = silent_at.max(arrived + timing.lease);
         }
         silent_at
     }

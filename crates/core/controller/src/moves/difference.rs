@@ -3,8 +3,8 @@
 //!
 //! The *back-off* keeps an address from returning soon to a node that has lost it for a fault.
 
-use crate::evidence::grade::{self, Evidence, Flaw, Outside};
-use crate::evidence::leader_term::DifferenceTimers;
+use crate::evidence::grade::{self, Evidence, Flaw, Grade, Outside};
+use crate::evidence::leader_term::{DifferenceTimer, DifferenceTimers, ServiceRecord};
 use crate::evidence::routes;
 use crate::evidence::view::View;
 use crate::report::PathFault;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::released_text;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{DisabledRule, Format, NodeId, Reason, WallTime};
+use twinsite_model::{DisabledRule, Format, NodeId, Outcome, Owner, Reason, Token, WallTime};
 
 /// Delay for the host's own facts. A carrier may flap for less.
 const SHORT_DELAY: Duration = Duration::from_secs(1);
@@ -22,6 +22,9 @@ const GATEWAY_DELAY: Duration = Duration::from_secs(9);
 const TARGET_DELAY: Duration = Duration::from_secs(5);
 /// Delay for a move that is only an attempt. Quiet clients show within it whether they are served.
 const ATTEMPT_DELAY: Duration = Duration::from_mins(1);
+/// Time without a fault by which a new owner shows that an attempt has helped. A fault that follows
+/// the address, such as a rate limit for probes, returns sooner.
+const PROOF_TIME: Duration = Duration::from_mins(1);
 /// Time until a node gets an address back after its first, second and later losses.
 const BACK_OFF: [Duration; 3] = [
     Duration::from_mins(1),
@@ -48,9 +51,7 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
 
     // A fault of the node counts only while the node reports that it holds the address. Older
     // formats cannot store such a move.
-    let is_held = view
-        .observed(owner.node, &ip.name)
-        .is_some_and(|seen| seen.held == Some(owner.token));
+    let is_held = is_held(view, ip, owner);
     let may_move = |flaw: &Flaw| {
         flaw.grade.is_impaired_or_dead()
             && (flaw.evidence == Evidence::Site
@@ -93,31 +94,101 @@ fn weighs_against(candidate: Evidence, owner: Evidence, serves_more_routes: bool
     }
 }
 
+fn is_held(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> bool {
+    view.observed(owner.node, &ip.name)
+        .is_some_and(|seen| seen.held == Some(owner.token))
+}
+
 /// Returns the timers of an address after a report; `None` if its owner has no fault.
 pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceTimers> {
     let owner = view.owner(&ip.name)?;
-    let mut due = BTreeMap::new();
-    for Difference {
-        flaw: Flaw { evidence, .. },
-        better,
-    } in current(view, ip)
-    {
-        let delay = delay(view, ip, evidence);
+    let before = running(view, ip).map(|running| &running.timers);
+
+    let mut timers = BTreeMap::new();
+    for Difference { flaw, better } in current(view, ip) {
+        let delay = delay(view, ip, flaw.evidence);
         for node in grade::others(view, ip, owner.node) {
-            let at = match running(view, ip).and_then(|timers| timers.due.get(&(evidence, node))) {
-                Some(Some(at)) => *at,
+            let at = match before.and_then(|timers| timers.get(&(flaw.evidence, node))) {
+                Some(DifferenceTimer {
+                    due: Some(at),
+                    paused_at,
+                }) => *at + view.now.since(paused_at.unwrap_or(view.now)),
                 // It has just had a fault too, and the owner's may end in a moment.
-                Some(None) => view.now + delay.max(view.timing.detection_time()),
+                Some(_) => view.now + delay.max(view.timing.detection_time()),
                 None => view.now + delay,
             };
-            due.insert((evidence, node), better.contains(&node).then_some(at));
+            let timer = DifferenceTimer {
+                due: better.contains(&node).then_some(at),
+                paused_at: None,
+            };
+            timers.insert((flaw.evidence, node), timer);
         }
     }
 
-    (!due.is_empty()).then_some(DifferenceTimers {
+    // A difference that is neither seen nor refuted keeps its time, for as long as the long delay.
+    for (&(evidence, node), timer) in before.into_iter().flatten() {
+        let paused_at = timer.paused_at.unwrap_or(view.now);
+        let is_recent = view.now.since(paused_at) < view.timing.detection_time();
+        if is_recent && !is_refuted(view, ip, owner, evidence, node) {
+            timers.entry((evidence, node)).or_insert(DifferenceTimer {
+                paused_at: Some(paused_at),
+                ..*timer
+            });
+        }
+    }
+
+    (!timers.is_empty()).then_some(DifferenceTimers {
         token: owner.token,
-        due,
+        timers,
     })
+}
+
+/// Whether the reports are complete enough that a difference which they do not show has ended.
+fn is_refuted(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    owner: &Owner,
+    evidence: Evidence,
+    candidate: NodeId,
+) -> bool {
+    // A lossy path also passes some probes in a row.
+    if evidence == Evidence::Loss {
+        return false;
+    }
+    if !is_held(view, ip, owner) || !view.contact(candidate).is_heard() {
+        return false;
+    }
+
+    let is_unconfirmed = || {
+        let flaws = grade::flaws(view, ip, owner.node);
+        flaws.iter().any(|flaw| flaw.grade == Grade::Unknown)
+    };
+    !(evidence.is_from_observers() && is_unconfirmed())
+}
+
+/// Returns the record of an address's owner after a report.
+pub(crate) fn service_record(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    has_fault: bool,
+) -> Option<ServiceRecord> {
+    let token = view.owner(&ip.name)?.token;
+    let before = known_record(view, ip, token);
+    let well_since = before
+        .filter(|_| !has_fault)
+        .map_or(view.now, |before| before.well_since);
+
+    let was_proven = before.is_some_and(|before| before.is_proven);
+    Some(ServiceRecord {
+        token,
+        well_since,
+        is_proven: was_proven || view.now.since(well_since) >= PROOF_TIME,
+    })
+}
+
+fn known_record(view: &View<'_>, ip: &FloatingIpSpec, token: Token) -> Option<ServiceRecord> {
+    let record = view.leader_term.placement.service_records.get(&ip.name);
+    record.copied().filter(|record| record.token == token)
 }
 
 fn running<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Option<&'a DifferenceTimers> {
@@ -172,11 +243,10 @@ pub(crate) fn due(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Difference> {
     let reported_at = |node| view.leader_term.reports.latest(node).map(|(at, _)| at);
     let lasting = current(view, ip).into_iter().filter_map(|mut found| {
         found.better.retain(|node| {
-            let due = timers
-                .due
-                .get(&(found.flaw.evidence, *node))
-                .copied()
-                .flatten();
+            let timer = timers.timers.get(&(found.flaw.evidence, *node));
+            let due = timer
+                .filter(|it| it.paused_at.is_none())
+                .and_then(|it| it.due);
             due.is_some() && reported_at(*node).min(reported_at(owner.node)) >= due
         });
         (!found.better.is_empty()).then_some(found)
@@ -186,13 +256,10 @@ pub(crate) fn due(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Difference> {
 
 /// Whether a difference is being timed. A new leader would restart its timer.
 pub(crate) fn is_timing(view: &View<'_>) -> bool {
-    let mut ends = view
-        .leader_term
-        .placement
-        .differences
-        .values()
-        .flat_map(|timers| timers.due.values().flatten());
-    ends.any(|end| view.now < *end + view.timing.lease)
+    let addresses = view.leader_term.placement.differences.values();
+    let timers = addresses.flat_map(|address| address.timers.values());
+    let mut ends = timers.filter_map(|timer| timer.due);
+    ends.any(|end| view.now < end + view.timing.lease)
 }
 
 impl Difference {
@@ -203,7 +270,10 @@ impl Difference {
         ip: &FloatingIpSpec,
         node: NodeId,
     ) -> Option<Duration> {
-        let due = (*running(view, ip)?.due.get(&(self.flaw.evidence, node))?)?;
+        let due = running(view, ip)?
+            .timers
+            .get(&(self.flaw.evidence, node))?
+            .due?;
         Some(delay(view, ip, self.flaw.evidence) + view.now.since(due))
     }
 
@@ -241,15 +311,15 @@ impl Difference {
             last.ended_at.plus(BACK_OFF[level])
         });
 
-        // A move that rests only on failing probes is an attempt, and may not help. It is made only
-        // once in `BACK_OFF_RESET_TIME` if it costs calls to a provider, or breaks connections that
-        // work.
+        // A move that rests only on failing probes is an attempt, and may not help. After one that
+        // did not, the next waits for `BACK_OFF_RESET_TIME` if it costs calls to a provider, or
+        // breaks connections that work.
         let is_costly = evidence.is_from_observers()
             && (ip.provider.is_routed() || Outside::of(view, ip).has_traffic_despite(&self.flaw));
         // A fixed line in a move's recorded evidence marks the move as an attempt.
         let last_attempt = recent
             .iter()
-            .find(|made| is_costly && released_text::is_attempt(made.evidence));
+            .find(|made| is_costly && !made.has_helped && released_text::is_attempt(made.evidence));
         let after_attempt = last_attempt.map(|made| made.ended_at.plus(BACK_OFF_RESET_TIME));
 
         after_loss
@@ -262,6 +332,8 @@ impl Difference {
 struct FaultMove<'a> {
     from: NodeId,
     ended_at: WallTime,
+    /// Whether an observer then reached the address, and the fault did not follow it.
+    has_helped: bool,
     /// The lines of text that justify the move in the history.
     evidence: &'a [String],
 }
@@ -276,7 +348,7 @@ fn recent_fault_moves<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Vec<FaultMove
         if !has_assigned || !is_for_fault {
             continue;
         }
-        let (Some(from), Some((ended_at, _))) = (&made.from, made.ended) else {
+        let (Some(from), Some((ended_at, outcome))) = (&made.from, made.ended) else {
             continue;
         };
 
@@ -284,9 +356,18 @@ fn recent_fault_moves<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Vec<FaultMove
         if pause_end.since(ended_at) >= BACK_OFF_RESET_TIME {
             break;
         }
+
+        // An owner that has since lost the address cannot have a fault that followed it there.
+        let owner = view
+            .owner(&ip.name)
+            .filter(|it| made.token == Some(it.token));
+        let is_proven = owner.is_none_or(|owner| {
+            known_record(view, ip, owner.token).is_some_and(|record| record.is_proven)
+        });
         recent.push(FaultMove {
             from: from.node,
             ended_at,
+            has_helped: outcome == Outcome::Verified && is_proven,
             evidence: &made.evidence,
         });
     }

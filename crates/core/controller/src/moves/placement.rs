@@ -13,6 +13,7 @@ use super::wait_reason::WaitReason;
 use crate::evidence::grade::{self, Evidence, Grade, Impact};
 use crate::evidence::site_health;
 use crate::evidence::view::View;
+use crate::evidence::voters::VoterCount;
 use crate::feedback::notice::Decision;
 use crate::lease::messages::ReleaseSource;
 use std::cmp::Reverse;
@@ -167,7 +168,7 @@ struct Rank {
     is_at_unhealthy_site: bool,
     /// It does not reach the session store, although another node does.
     lacks_store: bool,
-    /// It reports a lesser fault, such as a failing disk or a wrong clock.
+    /// It reports a lesser fault, such as a wrong clock, or it is no sound voter.
     is_degraded: bool,
     is_not_first_choice: bool,
     /// After a failure the other site is next, because the fault may affect the whole site.
@@ -487,6 +488,7 @@ pub(crate) fn ranked<'a>(
         }
     };
 
+    let unsound = VoterCount::of(view, view.leader).unsound;
     let rank = |node: &NodeSpec| {
         Some(Rank {
             site_position: sites.iter().position(|site| **site == node.site)?,
@@ -498,7 +500,7 @@ pub(crate) fn ranked<'a>(
             is_last_choice: preference.last == Some(node.id),
             is_at_unhealthy_site: healthy_at(&node.site) < view.healthy_min(),
             lacks_store: rules::lacks_store(view, node),
-            is_degraded: rules::is_degraded(view, node),
+            is_degraded: rules::is_degraded(view, node) || unsound.contains_key(&node.id),
             is_not_first_choice: preference.first != Some(node.id),
             is_at_failed_site: failed_sites.contains(&node.site),
             is_at_other_site: preference.near.is_some_and(|near| *near != node.site),

@@ -40,7 +40,7 @@ pub enum FaultKind {
     Program,
     /// The disk of the data directory is nearly full.
     DiskSpace,
-    /// A voter responds too late to another voter. The leader finds this fault.
+    /// A voter responds too late or too rarely to another voter. The leader finds this fault.
     Distance,
     /// The node has a second entrance, and loses many packets on its way to the first entrance.
     EntranceLink,

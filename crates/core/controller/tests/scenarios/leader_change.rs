@@ -2,6 +2,7 @@
 
 mod requests;
 mod transfers;
+mod unsound;
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, ip, move_request};
 use std::time::Duration;

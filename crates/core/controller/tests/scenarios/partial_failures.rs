@@ -261,6 +261,78 @@ fn heavy_loss_moves_the_address_unless_the_owner_is_busy() {
 }
 
 #[test]
+fn a_loss_adds_up_despite_missing_reports_and_lucky_probes() {
+    let interruptions: [fn(&mut Cluster); 2] = [
+        |cluster| cluster.network.lossy.clear(),
+        |cluster| {
+            let later = cluster.now + SECOND / 2;
+            cluster.reports_from.insert(GRA_1, later);
+        },
+    ];
+    for interrupt in interruptions {
+        let mut cluster = cluster(|_| {});
+        for _ in 0..4 {
+            cluster.network.lossy.insert(GRA_1);
+            cluster.run(SECOND * 3 / 4);
+            interrupt(&mut cluster);
+            cluster.run(SECOND / 2);
+        }
+        assert_ne!(cluster.owner_node(), Some(GRA_1));
+    }
+}
+
+#[test]
+fn brief_losses_far_apart_move_nothing() {
+    let mut cluster = cluster(|_| {});
+    for _ in 0..5 {
+        cluster.network.lossy.insert(GRA_1);
+        cluster.run(SECOND);
+        cluster.network.lossy.clear();
+        cluster.run(4 * SECOND);
+    }
+    assert_eq!(cluster.owner_node(), Some(GRA_1));
+}
+
+#[test]
+fn the_link_checks_locate_the_loss_that_the_only_observer_sees() {
+    let mut cluster = routed();
+    cluster.network.tightened.extend(CANDIDATES);
+    cluster.network.is_from_start = true;
+    cluster.network.lossy.insert(GRA_1);
+    cluster.adjust_report = |report| {
+        report.links.entry(WITNESS).or_default().loses_large_packets = true;
+    };
+    assert_stays(&mut cluster);
+
+    cluster.adjust_report = |report| {
+        report.links.entry(GRA_1).or_default().loses_large_packets = true;
+    };
+    assert!(time_to_move(&mut cluster) < 3 * SECOND);
+}
+
+#[test]
+fn a_move_that_restored_the_service_uses_up_no_attempt() {
+    let mut cluster = routed();
+    for _ in 0..2 {
+        cluster.network.dropped = cluster.owner_node().into_iter().collect();
+        assert!(time_to_move(&mut cluster) < 4 * SECOND);
+        cluster.run(61 * SECOND);
+    }
+}
+
+#[test]
+fn a_fault_that_follows_a_routed_address_uses_up_the_attempt() {
+    let mut cluster = routed();
+    cluster.network.dropped.insert(GRA_1);
+    time_to_move(&mut cluster);
+
+    let owner = cluster.owner_node();
+    cluster.network.dropped = owner.into_iter().collect();
+    cluster.run(90 * SECOND);
+    assert_eq!(cluster.owner_node(), owner);
+}
+
+#[test]
 fn loss_at_all_hosts_moves_nothing() {
     let mut cluster = cluster(|_| {});
     cluster.network.lossy.extend(CANDIDATES);

@@ -222,7 +222,9 @@ impl ShadowCluster {
                 Output::Effect(ControllerEffect::Notice(notice)) => {
                     self.pending_events.push(ShadowEvent::Notice(notice));
                 }
-                Output::Effect(ControllerEffect::TransferLeadership { to }) => successor = Some(to),
+                Output::Effect(ControllerEffect::TransferLeadership { to, .. }) => {
+                    successor = Some(to)
+                }
                 Output::Effect(ControllerEffect::AnswerRenewal {
                     answer: RenewalAnswer::Granted { .. },
                     ..

@@ -26,7 +26,7 @@ use twinsite_cluster_tasks::{
     ConnectionSync, PermitGrant, ReleaseAck, ReportAck, SyncMessage, urgent_runtime,
 };
 use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
-use twinsite_consensus::{ConnectionPair, LogIndex};
+use twinsite_consensus::{ConnectionPair, LogIndex, SilenceTimer};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
@@ -35,9 +35,8 @@ use twinsite_model::{
 };
 use twinsite_rooms::{Gossip, RoomPin};
 
-/// Time without any response after which a connection is replaced, because TCP may wait for minutes
-/// after a partition. One timed-out call is not enough: many callers give up long before a response
-/// could arrive.
+/// Time without any response after which a connection to a near node is replaced. One timed-out
+/// call is not enough: many callers give up long before a response could arrive.
 const STALE_AFTER: Duration = Duration::from_millis(500);
 /// Time for which the clock in a ping response counts.
 const CLOCK_AGE_MAX: Duration = Duration::from_secs(3);
@@ -64,8 +63,7 @@ struct Connection {
     channels: [Option<Channel>; 2],
     /// Tracks which channel the urgent calls use, and whether its response is overdue.
     pair: ConnectionPair<Instant>,
-    /// Start of the current run of unanswered calls.
-    unanswered_since: Option<Instant>,
+    silence: SilenceTimer<Instant>,
     /// Duration of the last answered ping.
     round_trip: Option<Duration>,
     /// The node's clock in the last answered ping, and the time of its arrival.
@@ -390,6 +388,7 @@ impl PeerClient {
         let (channel, index) = self.channel(to, priority)?;
         let client = NodeServiceClient::with_interceptor(channel, header);
 
+        let began = Instant::now();
         let result = match tokio::time::timeout(timeout, call(client)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) if is_unavailable(&status) => Err(PeerError::Unreachable(to)),
@@ -405,10 +404,10 @@ impl PeerClient {
             Err(_) => return Err(PeerError::Unreachable(to)),
         };
 
-        // Any result clears the mark, even a refused connection, because the channel then
-        // reconnects automatically. Only a timeout leaves it.
+        // Any result ends the silence, even a refused connection, because the channel then
+        // reconnects automatically.
         if let Some(connection) = self.connections().get_mut(&(to, priority)) {
-            connection.unanswered_since = None;
+            connection.silence.record_response(began.elapsed());
             connection.pair.record_response(index);
         }
         result
@@ -638,14 +637,9 @@ impl ConnectionSync for PeerClient {
 
 impl Connection {
     /// Counts a call as unanswered, and returns its channel; `None` if a new one is needed.
-    ///
-    /// Both channels are dropped once calls have been unanswered for [`STALE_AFTER`]. A caller that
-    /// gives up leaves `unanswered_since` set.
     fn begin_call(&mut self, now: Instant, index: usize) -> Option<Channel> {
-        let since = *self.unanswered_since.get_or_insert(now);
-        if now - since > STALE_AFTER {
+        if self.silence.begin_call(now, STALE_AFTER) {
             self.channels = [None, None];
-            self.unanswered_since = Some(now);
         }
         self.channels[index].clone()
     }
@@ -675,7 +669,7 @@ mod tests {
             );
         }
 
-        connection.unanswered_since = None; // one call got a response
+        connection.silence.record_response(Duration::from_millis(1));
         let later = began + Duration::from_secs(3_600);
         assert!(
             connection.begin_call(later, 0).is_some(),

@@ -59,6 +59,12 @@ fn report() -> Vec<u8> {
         node: 1,
         version: "1".to_owned(),
         peers_heard: vec![2, 3],
+        links: vec![pb::ReportedLink {
+            voter: 2,
+            answered_age_ms: Some(300),
+            unsteady: true,
+            loses_large_packets: true,
+        }],
         has_upstreams: true,
         upstreams: vec![pb::ReportedUpstream {
             reached: true,

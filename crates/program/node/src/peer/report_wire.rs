@@ -9,7 +9,7 @@ use super::path_wire::{
 };
 use super::pb;
 use super::provider_wire::{requests, requests_to_pb, routing, routing_to_pb};
-use super::round_trip_wire::{round_trips, round_trips_to_pb};
+use super::round_trip_wire::{links, links_to_pb, round_trips, round_trips_to_pb};
 use super::route_wire::{routes, routes_to_pb, vote, vote_to_pb};
 use super::wire::{
     LIST_MAX, MalformedMessage, bounded, ip_name, nanos, required_token, room, token, token_to_pb,
@@ -110,6 +110,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
             ended_ms: u64::try_from(gap.ended.as_millis()).unwrap_or(u64::MAX),
         }),
         round_trips: round_trips_to_pb(&report.round_trips),
+        links: links_to_pb(&report.links),
         routes: routes_to_pb(*report.routes),
         faults: faults_to_pb(report.faults),
         redis: Some(redis_to_pb(report.redis)),
@@ -474,6 +475,7 @@ pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, Malformed
         incarnation: Incarnation(message.incarnation),
         seq: message.sequence,
         round_trips: round_trips(&message.round_trips),
+        links: links(&message.links),
         routes: Box::new(routes(&message.routes)?),
         quorum_gap: message.quorum_gap.map(|gap| QuorumGap {
             began: Duration::from_millis(gap.began_ms),

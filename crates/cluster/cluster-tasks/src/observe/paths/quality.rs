@@ -96,6 +96,8 @@ struct ProbeHistory {
     recent: VecDeque<ProbeOutcome>,
     quality: PathQuality,
     has_connected: bool,
+    /// Whether `recent` has outcomes of a time in which the path was bad.
+    was_bad: bool,
     /// Number of successes since the last failure.
     successes: usize,
     /// Number of failures that followed a success, since the path was last steady.
@@ -120,13 +122,17 @@ impl ProbeHistory {
         self.recent.push_back(outcome);
 
         let quality = self.judge();
-        if quality == PathQuality::Good && (self.quality.is_bad() || had_never_connected) {
-            // Earlier failures must not count against a path that has just begun to work.
+        self.count_interruptions(outcome);
+
+        // Earlier failures must not count against a path that has begun to work. One success after
+        // a silence may be luck, and erases nothing.
+        self.was_bad |= quality.is_bad();
+        let has_recovered = self.was_bad && self.successes >= SUCCESSES_MIN;
+        if quality == PathQuality::Good && (has_recovered || had_never_connected) {
             self.recent.clear();
+            self.was_bad = false;
         }
         self.quality = quality;
-
-        self.count_interruptions(outcome);
 
         if self.recent == [ProbeOutcome::Connected; WINDOW] {
             PathQuality::BlackHole
@@ -258,7 +264,12 @@ mod tests {
 
     #[test]
     fn silence_is_not_loss_and_ends_with_one_success() {
-        assert_eq!(qualities("++------+-+"), "gguuusssgug");
+        assert_eq!(qualities("++------+++-+"), "gguuusssgggug");
+    }
+
+    #[test]
+    fn one_success_does_not_erase_a_silence() {
+        assert_eq!(qualities("++------+-+"), "gguuusssgll");
     }
 
     #[test]

@@ -3,7 +3,9 @@
 //! That node is an *observer*, and a *far* one if its probes pass the router, as clients do.
 
 use crate::evidence::view::View;
-use crate::report::{NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView};
+use crate::report::{
+    NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView, RoundTrip,
+};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{BootTime, DisabledRule, NodeId, Owner};
 
@@ -41,6 +43,8 @@ pub(super) struct Observer<'a> {
     pub(super) results: &'a ObserverView,
     /// Whether its failures count: it has a carrier, and reaches the owner as a peer.
     pub(super) has_link_to_owner: bool,
+    /// The same, but one of its last few pings is enough.
+    had_link_lately: bool,
     /// Time since which a port of the floating IP has been silent, on the leader's clock.
     pub(super) silent_since: Option<BootTime>,
     ip: &'a FloatingIpSpec,
@@ -57,6 +61,7 @@ impl<'a> Observer<'a> {
         let NodeReport {
             floating_ips,
             peers_heard,
+            round_trips,
             ..
         } = view.contact(node.id).heard()?;
 
@@ -77,17 +82,29 @@ impl<'a> Observer<'a> {
             }
         );
 
+        let answers = owner.is_some_and(|owner| peers_heard.contains(&owner.node));
+        let round_trip = owner.and_then(|owner| round_trips.get(&owner.node));
+        let answered_lately = answers || matches!(round_trip, Some(RoundTrip::Takes(_)));
+
         Some(Self {
             node,
             outside: seen.outside.as_ref()?,
             results: &seen.observer,
-            has_link_to_owner: has_carrier
-                && owner.is_some_and(|owner| peers_heard.contains(&owner.node)),
+            has_link_to_owner: has_carrier && answers,
+            had_link_lately: has_carrier && answered_lately,
             silent_since: seen.observer.silent_for.map(|time| reported_at - time),
             ip,
             owner,
             is_at_owner_site: owner.and_then(|owner| view.site_of(owner.node)) == Some(&node.site),
         })
+    }
+
+    /// Whether its failures of a probe count. A loss of packets also hits its pings to the owner.
+    pub(super) const fn is_linked_for(&self, probe: Probe) -> bool {
+        match probe {
+            Probe::Port(_) => self.has_link_to_owner,
+            Probe::Large => self.had_link_lately,
+        }
     }
 
     /// Whether its probes pass the router, as the packets of clients do.

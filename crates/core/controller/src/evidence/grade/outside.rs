@@ -10,6 +10,7 @@
 
 use super::flaw::{Evidence, Flaw, Grade, Impact};
 use super::observer::{Distance, Observer, Probe};
+use crate::evidence::links;
 use crate::evidence::view::View;
 use crate::report::{FloatingIpView, OutsideView, PathQuality};
 use std::collections::BTreeMap;
@@ -215,8 +216,8 @@ impl<'a> Outside<'a> {
 
     /// Judges one probe of the owner, as if the address had no other port.
     ///
-    /// A failure weighs more if it is corroborated: by a second observer, or by the same probe
-    /// succeeding at another host. Returns `None` without a credible failure, or while the owner
+    /// A failure weighs more if it is corroborated: by a second observer, by the same probe
+    /// succeeding at another host, or by the links between the voters. Returns `None` without a credible failure, or while the owner
     /// does not hold the address.
     fn judge_owner_probe(&self, probe: Probe) -> Option<Flaw> {
         let (owner, _) = self.holder?;
@@ -235,11 +236,13 @@ impl<'a> Outside<'a> {
         // An observer fails everywhere if the probe once worked at the candidates' own addresses,
         // and now works at none.
         let is_everywhere = failing.iter().all(|it| it.fails_everywhere(probe));
-        if is_alone && !self.credibility(first, probe, other_host_works).counts() {
+        // The voters lose packets on their way to the owner too, and not on their way to another.
+        let links_agree = probe == Probe::Large && links::loses_packets(&self.view, owner);
+        if is_alone && !links_agree && !self.credibility(first, probe, other_host_works).counts() {
             return None;
         }
 
-        let is_corroborated = other_host_works || !is_alone;
+        let is_corroborated = other_host_works || links_agree || !is_alone;
         let names = failing
             .iter()
             .map(|it| it.node.name.as_str())
@@ -306,7 +309,7 @@ impl<'a> Outside<'a> {
         let reached_from = self.reached_from(probe);
         let counts = |it: &&Observer<'_>| {
             it.fails(probe)
-                && it.has_link_to_owner
+                && it.is_linked_for(probe)
                 && Some(it.distance(probe)) > reached_from
                 && !self.has_new_client(probe, it.is_far())
         };

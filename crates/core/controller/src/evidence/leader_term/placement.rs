@@ -14,6 +14,8 @@ pub(crate) struct PlacementMemory {
     pub(crate) grades: BTreeMap<(FloatingIpName, NodeId), (Grade, BootTime)>,
     /// The addresses whose owner has a fault.
     pub(crate) differences: BTreeMap<FloatingIpName, DifferenceTimers>,
+    /// For each address, how long its owner has been free of faults.
+    pub(crate) service_records: BTreeMap<FloatingIpName, ServiceRecord>,
     /// The addresses that their owners should announce again.
     pub(crate) unreached: BTreeSet<FloatingIpName>,
     /// Last time at which the Redis of the meeting servers was seen to be down.
@@ -43,10 +45,33 @@ impl PlacementMemory {
     }
 }
 
-/// For each fault of the owner with this token, the time at which each candidate may replace it;
-/// `None` if it is no better.
+/// The record of the owner with this token, in this term.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ServiceRecord {
+    pub(crate) token: Token,
+    /// Time of its last fault, or of the first look at it.
+    pub(crate) well_since: BootTime,
+    /// Whether it has ever been without a fault for long enough to show that its move helped.
+    pub(crate) is_proven: bool,
+}
+
+/// A timer for each fault of the owner with this token, and each candidate.
 #[derive(Debug, Clone)]
 pub(crate) struct DifferenceTimers {
     pub(crate) token: Token,
-    pub(crate) due: BTreeMap<(Evidence, NodeId), Option<BootTime>>,
+    pub(crate) timers: BTreeMap<(Evidence, NodeId), DifferenceTimer>,
+}
+
+impl DifferenceTimers {
+    pub(crate) fn is_about(&self, evidence: Evidence) -> bool {
+        self.timers.keys().any(|(timed, _)| *timed == evidence)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DifferenceTimer {
+    /// The time at which the candidate may replace the owner; `None` if it is no better.
+    pub(crate) due: Option<BootTime>,
+    /// Time since which the evidence is missing. The timer stands still meanwhile.
+    pub(crate) paused_at: Option<BootTime>,
 }

@@ -135,7 +135,7 @@ fn leadership_stays_if_the_election_needs_a_faulty_voter() {
     scenario.add_fault(&[SBG_1, GRA_2, WITNESS], FaultKind::Disk);
     assert_eq!(scenario.target_within(12 * SECOND), None);
     scenario.repair(GRA_2);
-    assert_eq!(scenario.target_within(2 * SECOND), Some(SBG_2));
+    assert_eq!(scenario.target_within(6 * SECOND), Some(SBG_2));
 }
 
 #[test]

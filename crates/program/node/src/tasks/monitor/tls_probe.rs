@@ -2,6 +2,8 @@
 //!
 //! The consensus connections report only that they failed.
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -12,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use twinsite_connector::crypto_provider;
 use twinsite_consensus::grpc::{CertificateClock, connect_with_segment_size};
@@ -26,6 +29,13 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// Segment size of the handshake with small messages, in bytes. Its packets fit into the 576 bytes
 /// that IPv4 guarantees.
 const SMALL_SEGMENT_BYTES: u32 = 536;
+
+/// Number of pairs of handshakes in a probe. A random loss of packets can make one pair look like an
+/// MTU black hole.
+const PAIRS: usize = 4;
+/// Factor by which a large handshake may take longer than a small one. It can need more round
+/// trips.
+const LARGE_TIME_FACTOR: u32 = 3;
 
 /// Cause and remedy for a path that silently drops large packets.
 pub const LARGE_PACKETS_LOST: &str = "small messages pass, large ones do not: a part of the path \
@@ -82,6 +92,13 @@ impl TlsProbeError {
     }
 }
 
+/// The outcome of two concurrent handshakes, with large and with small messages.
+enum PairOutcome {
+    LargeEnded(Result<(), TlsProbeError>),
+    OnlySmallPassed,
+    NonePassed,
+}
+
 /// Runs diagnostic handshakes with this node's certificate.
 pub struct TlsProbe {
     connector: TlsConnector,
@@ -134,25 +151,48 @@ impl TlsProbe {
         })
     }
 
-    /// Attempts a handshake with the server at the address. A concurrent handshake with small
-    /// messages distinguishes a silent server from lost large packets.
+    /// Attempts a handshake with the server at the address. Concurrent handshakes with small
+    /// messages distinguish a silent server from lost large packets.
     pub async fn probe(&self, address: SocketAddr, timeout: Duration) -> Result<(), TlsProbeError> {
+        let pairs = (0..PAIRS).map(|_| self.attempt_pair(address, timeout));
+        let mut pairs: FuturesUnordered<_> = pairs.collect();
+
+        let mut all_small_passed = true;
+        while let Some(outcome) = pairs.next().await {
+            match outcome {
+                PairOutcome::LargeEnded(result) => return result,
+                PairOutcome::OnlySmallPassed => {}
+                PairOutcome::NonePassed => all_small_passed = false,
+            }
+        }
+
+        if all_small_passed {
+            return Err(TlsProbeError::LargePacketsLost);
+        }
+        let why = format!("no answer within {} s", timeout.as_secs_f32());
+        Err(TlsProbeError::Unreachable(why))
+    }
+
+    async fn attempt_pair(&self, address: SocketAddr, timeout: Duration) -> PairOutcome {
+        let began = Instant::now();
         let large = self.attempt_handshake(&self.connector, TcpStream::connect(address));
         let small = self.attempt_handshake(
             &self.small_connector,
             connect_with_segment_size(address, SMALL_SEGMENT_BYTES),
         );
 
-        match tokio::join!(
-            tokio::time::timeout(timeout, large),
-            tokio::time::timeout(timeout, small)
-        ) {
-            (Ok(result), _) => result,
-            (Err(_), Ok(Ok(()))) => Err(TlsProbeError::LargePacketsLost),
-            (Err(_), _) => Err(TlsProbeError::Unreachable(format!(
-                "no answer within {} s",
-                timeout.as_secs_f32()
-            ))),
+        let large_is_overdue = async {
+            if tokio::time::timeout(timeout, small).await != Ok(Ok(())) {
+                tokio::time::sleep_until(began + timeout).await;
+                return PairOutcome::NonePassed;
+            }
+            let limit = timeout.max(LARGE_TIME_FACTOR * began.elapsed());
+            tokio::time::sleep_until(began + limit).await;
+            PairOutcome::OnlySmallPassed
+        };
+        tokio::select! {
+            result = large => PairOutcome::LargeEnded(result),
+            outcome = large_is_overdue => outcome,
         }
     }
 
@@ -260,10 +300,8 @@ mod tests {
         TlsCredentials::from_pem(ca, cert, key).unwrap()
     }
 
-    async fn attempt_handshake(
-        ours: &TlsCredentials,
-        theirs: &TlsCredentials,
-    ) -> Result<(), TlsProbeError> {
+    /// Starts a server, and returns its address. It runs until the guard is dropped.
+    async fn serve(theirs: &TlsCredentials) -> (SocketAddr, tokio_util::sync::DropGuard) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
@@ -283,11 +321,50 @@ mod tests {
                 .serve_with_incoming_shutdown(TcpIncoming::from(listener), stopped)
                 .await
         });
+        (address, stop.drop_guard())
+    }
 
+    async fn attempt_handshake(
+        ours: &TlsCredentials,
+        theirs: &TlsCredentials,
+    ) -> Result<(), TlsProbeError> {
+        let (address, _running) = serve(theirs).await;
         let handshake = TlsProbe::new(ours, &ClusterName::new("demo").unwrap()).unwrap();
-        let result = handshake.probe(address, TIMEOUT).await;
-        stop.cancel();
-        result
+        handshake.probe(address, TIMEOUT).await
+    }
+
+    /// Probes a server through a relay that swallows this many large handshakes.
+    async fn probe_after_losing(large_handshakes: usize) -> Result<(), TlsProbeError> {
+        let node = credentials(&authority(), [2020, 2999]);
+        let (server, _running) = serve(&node).await;
+        let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = relay.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut swallowed = Vec::new();
+            while let Ok((mut client, _)) = relay.accept().await {
+                let hello_bytes = client.peek(&mut [0; 2_048]).await.unwrap();
+                if hello_bytes > 1_000 && swallowed.len() < large_handshakes {
+                    swallowed.push(client);
+                    continue;
+                }
+                let mut upstream = TcpStream::connect(server).await.unwrap();
+                tokio::spawn(async move {
+                    drop(tokio::io::copy_bidirectional(&mut client, &mut upstream).await);
+                });
+            }
+        });
+
+        let handshake = TlsProbe::new(&node, &ClusterName::new("demo").unwrap()).unwrap();
+        handshake.probe(address, Duration::from_secs(3)).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn only_the_loss_of_every_large_handshake_is_a_black_hole() {
+        assert_eq!(probe_after_losing(PAIRS - 1).await, Ok(()));
+        assert_eq!(
+            probe_after_losing(PAIRS).await,
+            Err(TlsProbeError::LargePacketsLost)
+        );
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

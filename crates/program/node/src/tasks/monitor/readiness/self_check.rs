@@ -43,8 +43,6 @@ async fn check_host(shared: &NodeShared, data: &Path) {
             .filter(|_| disk_fault.is_none());
         shared.node.faults.set(FaultKind::Disk, disk_fault);
         shared.node.faults.set(FaultKind::DiskSpace, warning);
-        let margins = &shared.node.margins;
-        margins.set_write_time(shared.node.me, disk_check.write_time());
 
         let problem = descriptors::problem();
         shared

@@ -1,5 +1,5 @@
-//! Checks that the data directory has free space, and completes a small write. An idle node makes
-//! no other writes.
+//! Checks that the data directory has free space, and completes a small write. Unlike a commit of
+//! the log, that write may fail without stopping the node.
 
 use super::descriptors::is_exhaustion;
 use super::space::{self, FreeSpace};
@@ -35,8 +35,6 @@ struct Progress {
     writing_since: Option<Instant>,
     /// Duration of the last write.
     took: Duration,
-    /// Duration of the quickest of the last three writes.
-    took_at_least: Duration,
     /// Error of the last write.
     error: Option<io::Error>,
     space: FreeSpace,
@@ -67,20 +65,16 @@ impl DiskCheck {
         let measured = directory.to_owned();
         let repeat = move || {
             let progress = || shared.lock();
-            let mut last_times = [Duration::ZERO; 3];
             loop {
                 let start = Instant::now();
                 progress().writing_since = Some(start);
 
                 // A lack of descriptors is no fault of the disk, and has its own check.
                 let error = write().err().filter(|error| !is_exhaustion(error));
-                last_times.rotate_right(1);
-                last_times[0] = start.elapsed();
                 let space = space::maintain(&measured);
                 *progress() = Progress {
                     writing_since: None,
                     took: start.elapsed(),
-                    took_at_least: last_times.into_iter().min().unwrap_or_default(),
                     error,
                     space,
                 };
@@ -104,11 +98,6 @@ impl DiskCheck {
             progress,
             _stop: stop,
         }
-    }
-
-    /// Returns the time that each of the last writes has taken at least.
-    pub(super) fn write_time(&self) -> Duration {
-        self.progress.lock().took_at_least
     }
 
     /// Returns the warning that the disk will soon be full.
@@ -204,7 +193,6 @@ mod tests {
             std::thread::sleep(SHORT);
             assert_eq!(check.problem(), None);
         }
-        assert_eq!(check.write_time(), Duration::ZERO);
     }
 
     #[test]

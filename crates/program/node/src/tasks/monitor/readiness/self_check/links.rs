@@ -24,7 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const EDGES_PER_INTERVAL: usize = 4;
 
 /// Keeps this node's `PeerLink` fault current. The node's reports carry that fault to the leader,
-/// which raises an alarm. The node stays ready. Never returns.
+/// which raises an alarm. They also name the voters behind an MTU black hole, so that the leader
+/// can locate it. The node stays ready. Never returns.
 ///
 /// A round probes one port of one voter. It probes all voters after a timeout, while the fault
 /// lasts, or without a quorum.
@@ -74,6 +75,14 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
         let errors: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
         fault = describe(&errors, has_quorum);
         shared.node.faults.set(FaultKind::PeerLink, fault.clone());
+
+        let is_behind_hole = |name: &str| errors.contains(&(name, TlsProbeError::LargePacketsLost));
+        let behind_hole = spec
+            .nodes
+            .iter()
+            .filter(|it| is_behind_hole(it.name.as_str()));
+        let margins = &shared.node.margins;
+        margins.set_black_holes(behind_hole.map(|node| node.id).collect());
     }
 }
 

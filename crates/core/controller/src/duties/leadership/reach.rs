@@ -1,0 +1,112 @@
+//! Transfers to a voter that reaches an owner or a standby which the leader does not reach.
+
+use super::{Transfer, can_take_over, leader_cost};
+use crate::evidence::grade::{self, Evidence};
+use crate::evidence::view::View;
+use crate::evidence::{links, partial_partition};
+use twinsite_model::NodeId;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+
+/// Returns a transfer to a voter that has a sound link to an owner, while the leader has none. The
+/// successor reaches more owners than the leader, so these transfers cannot go in circles.
+pub(super) fn towards_owner(view: &View<'_>) -> Option<Transfer> {
+    owners(view).find_map(|owner| {
+        let mut bridges = bridges_to_owner(view, owner.id)?;
+        bridges.retain(|bridge| reaches_owners_of_leader(view, *bridge));
+        through_bridge(view, &bridges, owner)
+    })
+}
+
+/// Returns a transfer to a voter that reaches a further candidate, if clients fail and none of the
+/// candidates that report could serve them.
+pub(super) fn towards_standby(view: &View<'_>) -> Option<Transfer> {
+    let is_stuck = |ip: &FloatingIpSpec| {
+        let can_serve = |node: &NodeSpec| {
+            view.contact(node.id).is_heard() && grade::fault(view, ip, node.id).is_none()
+        };
+        grade::impact(view, ip).affects_clients() && !view.spec.candidates(ip).any(can_serve)
+    };
+
+    let silent = view.voters().filter(|it| view.contact(it.id).is_silent());
+    silent.into_iter().find_map(|standby| {
+        let bridges = partial_partition::bridges_to(view, standby.id);
+        let transfer = through_bridge(view, &bridges, standby)?;
+        let mut ips = view.spec.floating_ips.iter();
+        ips.any(|ip| view.spec.is_candidate(ip, standby.id) && is_stuck(ip))
+            .then_some(transfer)
+    })
+}
+
+/// Whether a further report may show a bridge to an owner.
+pub(super) fn suspects_partition(view: &View<'_>) -> bool {
+    owners(view).any(|owner| partial_partition::around(view, owner.id).is_some())
+}
+
+/// Whether a voter has a sound link to each owner to which the leader has one.
+pub(super) fn reaches_owners_of_leader(view: &View<'_>, voter: NodeId) -> bool {
+    let leader_reaches = |owner: NodeId| {
+        view.contact(owner).is_heard() && links::fault(view, view.leader, owner).is_none()
+    };
+    owners(view).all(|owner| !leader_reaches(owner.id) || links::reaches(view, voter, owner.id))
+}
+
+/// Returns the number of owners to which a voter has no sound link.
+pub(super) fn owners_out_of_reach(view: &View<'_>, voter: NodeId) -> usize {
+    owners(view)
+        .filter(|owner| !links::reaches(view, voter, owner.id))
+        .count()
+}
+
+/// Returns the voters with a sound link to an owner; `None` if the leader need not give way.
+fn bridges_to_owner(view: &View<'_>, owner: NodeId) -> Option<Vec<NodeId>> {
+    // The owner itself loses packets, and a new leader would begin to time that again.
+    let differences = &view.leader_term.placement.differences;
+    let mut timers =
+        partial_partition::owned_addresses(view, owner).filter_map(|ip| differences.get(&ip.name));
+    if timers.any(|it| it.is_about(Evidence::Loss)) {
+        return None;
+    }
+
+    if let Some(partition) = partial_partition::around(view, owner) {
+        return Some(partition.bridges);
+    }
+
+    // The owner's reports still arrive, on a link that is slow, lossy or cut in one direction.
+    view.contact(owner).heard()?;
+    links::fault(view, view.leader, owner)?;
+    let voters = view.voters().map(|voter| voter.id);
+    Some(
+        voters
+            .filter(|it| links::reaches(view, *it, owner))
+            .collect(),
+    )
+}
+
+/// Returns the transfer to the best of the bridges to a node.
+fn through_bridge(view: &View<'_>, bridges: &[NodeId], node: &NodeSpec) -> Option<Transfer> {
+    let voters_out_of_reach = |bridge: NodeId| {
+        let voters = view.voters();
+        voters
+            .filter(|it| !links::reaches(view, bridge, it.id))
+            .count()
+    };
+    let best = view
+        .voters()
+        .filter(|voter| bridges.contains(&voter.id) && can_take_over(view, voter.id))
+        .min_by_key(|voter| (voters_out_of_reach(voter.id), leader_cost(view, voter)))?;
+
+    let leader = view.name(view.leader);
+    Some(Transfer {
+        to: best.id,
+        why: format!("{} reaches {}, and {leader} does not", best.name, node.name),
+        is_urgent: true,
+    })
+}
+
+fn owners<'a>(view: &View<'a>) -> impl Iterator<Item = &'a NodeSpec> + use<'a> {
+    let view = *view;
+    view.voters().filter(move |node| {
+        let mut owned = partial_partition::owned_addresses(&view, node.id);
+        owned.next().is_some()
+    })
+}

@@ -1,0 +1,139 @@
+//! Judges the links between voters, by the pings and link checks in their reports.
+//!
+//! A link is *sound* unless it has a [`LinkFault`].
+
+use super::view::View;
+use crate::report::{LinkView, NodeReport, RoundTrip, ping_interval};
+use std::time::Duration;
+use twinsite_model::{BootTime, NodeId, Timing};
+
+/// A fault of a link that several pings confirm. A milder fault sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LinkFault {
+    /// Pings are lost again and again.
+    Unsteady,
+    /// A round trip takes this long, which is too long for a failover.
+    Slow(Duration),
+    /// The pings time out.
+    Unanswered,
+}
+
+/// Returns the longest round trip with which two voters carry a failover.
+pub(crate) fn round_trip_limit(timing: &Timing) -> Duration {
+    // A quorum round first waits for the heartbeat in flight. Both round trips, and a margin, must
+    // fit into its timeout.
+    let for_quorum_round = timing.election_max * 4 / 9;
+    // A renewal travels to the leader, and may wait there for two quorum rounds.
+    let for_renewal = timing.renewal_delay_max() / 7;
+    for_quorum_round
+        .min(for_renewal)
+        .max(timing.round_trip_max())
+}
+
+/// Returns the fault of the link between two voters. If both report, the milder view counts,
+/// because the pings of one voter may date from before the start of the other.
+pub(crate) fn fault(view: &View<'_>, one: NodeId, other: NodeId) -> Option<LinkFault> {
+    if one == other {
+        return None;
+    }
+    let views = ends(view, one, other).map(|(report, peer)| fault_seen(view.timing, report, peer));
+    views.min()?
+}
+
+/// Whether a voter's last ping to a node was answered, on a sound link.
+pub(crate) fn reaches(view: &View<'_>, voter: NodeId, node: NodeId) -> bool {
+    let report = view.report_of_any_incarnation(voter);
+    let is_answered = report.is_some_and(|report| report.peers_heard.contains(&node));
+    voter == node || (is_answered && fault(view, voter, node).is_none())
+}
+
+/// Whether a node has certainly answered a ping that a voter sent after `time`.
+pub(crate) fn is_answered_after(
+    view: &View<'_>,
+    voter: NodeId,
+    node: NodeId,
+    time: BootTime,
+) -> bool {
+    let Some((arrived, report)) = view.leader_term.reports.latest(voter) else {
+        return false;
+    };
+
+    // An older program lists a node until the ping after the answered one has timed out.
+    let longest_age = 2 * ping_interval(view.timing);
+    let age = match report.links.get(&node) {
+        Some(link) => link.answered_age,
+        None => report.peers_heard.contains(&node).then_some(longest_age),
+    };
+    age.is_some_and(|age| arrived > time + age + view.timing.round_trip_max())
+}
+
+/// Estimates the round trip between two voters; zero without measurements of both.
+pub(crate) fn response_time(view: &View<'_>, one: NodeId, other: NodeId) -> Duration {
+    let measured = |from: NodeId, to: NodeId| {
+        let report = view.contact(from).heard().filter(|_| from != to)?;
+        report.round_trips.get(&to).copied()
+    };
+    match measured(one, other).min(measured(other, one)) {
+        Some(RoundTrip::Takes(time)) => time,
+        // A ping times out after about this time.
+        Some(RoundTrip::Unanswered) => view.timing.lease / 2,
+        None => Duration::ZERO,
+    }
+}
+
+/// Whether the link checks locate an MTU black hole at a voter.
+pub(crate) fn is_in_black_hole(view: &View<'_>, voter: NodeId) -> bool {
+    is_located_at(view, voter, |one, other| {
+        loses_large_packets(view, one, other)
+    })
+}
+
+/// Whether the pings or the link checks locate a loss of packets at a voter.
+pub(crate) fn loses_packets(view: &View<'_>, voter: NodeId) -> bool {
+    is_located_at(view, voter, |one, other| {
+        loses_large_packets(view, one, other)
+            || fault(view, one, other) == Some(LinkFault::Unsteady)
+    })
+}
+
+/// Whether most links of a voter are bad, while that is not so for some other voter that reports.
+fn is_located_at(view: &View<'_>, voter: NodeId, is_bad: impl Fn(NodeId, NodeId) -> bool) -> bool {
+    let is_affected = |node: NodeId| {
+        let peers = view.voters().filter(|peer| peer.id != node);
+        let bad = peers.clone().filter(|peer| is_bad(node, peer.id));
+        2 * bad.count() > peers.count()
+    };
+    let is_spared = |node| view.report_of_any_incarnation(node).is_some() && !is_affected(node);
+    is_affected(voter) && view.voters().any(|other| is_spared(other.id))
+}
+
+/// One end is enough, because each node checks a link only every few rounds.
+fn loses_large_packets(view: &View<'_>, one: NodeId, other: NodeId) -> bool {
+    ends(view, one, other).any(|(report, peer)| link(report, peer).loses_large_packets)
+}
+
+/// Returns the fresh report of each end of a link, with the node at the other end.
+fn ends<'a>(
+    view: &View<'a>,
+    one: NodeId,
+    other: NodeId,
+) -> impl Iterator<Item = (&'a NodeReport, NodeId)> + use<'a> {
+    let end = |node, peer| Some((view.report_of_any_incarnation(node)?, peer));
+    end(one, other).into_iter().chain(end(other, one))
+}
+
+fn fault_seen(timing: &Timing, report: &NodeReport, peer: NodeId) -> Option<LinkFault> {
+    match report.round_trips.get(&peer) {
+        Some(RoundTrip::Unanswered) => Some(LinkFault::Unanswered),
+        Some(RoundTrip::Takes(time)) if *time > round_trip_limit(timing) => {
+            Some(LinkFault::Slow(*time))
+        }
+        _ => link(report, peer)
+            .is_unsteady
+            .then_some(LinkFault::Unsteady),
+    }
+}
+
+fn link(report: &NodeReport, peer: NodeId) -> LinkView {
+    report.links.get(&peer).copied().unwrap_or_default()
+}

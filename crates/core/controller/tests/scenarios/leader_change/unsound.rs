@@ -1,0 +1,160 @@
+//! Only a sound voter leads, and a leader that lacks the link to an owner hands over.
+
+use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS};
+use std::time::Duration;
+use twinsite_controller::report::RoundTrip;
+use twinsite_controller::{NodeReport, Notice};
+use twinsite_model::NodeId;
+use twinsite_model::spec::ProviderKind;
+
+const SECOND: Duration = Duration::from_secs(1);
+const SLOW: RoundTrip = RoundTrip::Takes(Duration::from_millis(400));
+const VOTERS: [NodeId; 3] = [GRA_1, SBG_1, WITNESS];
+
+/// Returns three voters just after an election. `GRA_1` is the owner.
+fn led_by(leader: NodeId, provider: Option<ProviderKind>) -> Cluster {
+    let mut cluster = Cluster::new(|spec| {
+        spec.nodes.retain(|node| ![GRA_2, SBG_2].contains(&node.id));
+        spec.floating_ips[0].provider = provider.unwrap_or(spec.floating_ips[0].provider);
+    });
+    let input = cluster.core.begin_term(leader);
+    cluster.send(input);
+    cluster.run(SECOND / 2);
+    cluster
+}
+
+/// Runs for this long, and returns the target of the first transfer. Every transfer fails.
+fn target_within(cluster: &mut Cluster, time: Duration) -> Option<NodeId> {
+    cluster.notices.clear();
+    cluster.run(time);
+    cluster.notices.iter().find_map(|notice| match notice {
+        Notice::LeadershipMoves { to, .. } => Some(*to),
+        _ => None,
+    })
+}
+
+/// Returns the peers of a report's node on those links that end at `node`.
+fn links_of(report: &NodeReport, node: NodeId) -> Vec<NodeId> {
+    let peers = VOTERS.into_iter().filter(|peer| *peer != report.node);
+    peers
+        .filter(|peer| report.node == node || *peer == node)
+        .collect()
+}
+
+/// The faults that make `SBG_1` unsound.
+const FAULTS_OF_SBG: [fn(&mut NodeReport); 4] = [
+    |report| {
+        for peer in links_of(report, SBG_1) {
+            report.round_trips.insert(peer, SLOW);
+        }
+    },
+    |report| {
+        for peer in links_of(report, SBG_1) {
+            report.links.entry(peer).or_default().is_unsteady = true;
+        }
+    },
+    |report| {
+        for peer in links_of(report, SBG_1) {
+            report.links.entry(peer).or_default().loses_large_packets = true;
+        }
+    },
+    |report| {
+        if report.node == SBG_1 {
+            report.round_trips.insert(SBG_1, SLOW);
+        }
+    },
+];
+
+#[test]
+fn an_unsound_leader_steps_down_at_once() {
+    for fault in FAULTS_OF_SBG {
+        let mut cluster = led_by(SBG_1, None);
+        assert_eq!(target_within(&mut cluster, 6 * SECOND), None);
+        cluster.adjust_report = fault;
+        assert_eq!(target_within(&mut cluster, SECOND), Some(WITNESS));
+    }
+}
+
+#[test]
+fn an_unsound_voter_does_not_get_the_leadership() {
+    let mut cluster = led_by(WITNESS, None);
+    assert_eq!(target_within(&mut cluster, 6 * SECOND), Some(SBG_1));
+
+    for fault in FAULTS_OF_SBG {
+        let mut cluster = led_by(WITNESS, None);
+        cluster.adjust_report = fault;
+        assert_eq!(target_within(&mut cluster, 12 * SECOND), None);
+    }
+}
+
+#[test]
+fn a_leader_stays_if_all_links_are_slow() {
+    let mut cluster = led_by(SBG_1, None);
+    cluster.adjust_report = |report| {
+        let peers = links_of(report, report.node).into_iter();
+        report.round_trips.extend(peers.map(|peer| (peer, SLOW)));
+    };
+    assert_eq!(target_within(&mut cluster, 12 * SECOND), None);
+}
+
+#[test]
+fn a_better_place_waits_for_a_spare_voter() {
+    let mut cluster = led_by(GRA_1, None);
+    cluster.adjust_report = |report| {
+        if report.node == WITNESS {
+            report.round_trips.insert(WITNESS, SLOW);
+        }
+    };
+    assert_eq!(target_within(&mut cluster, 12 * SECOND), None);
+
+    cluster.adjust_report = |_| {};
+    assert_eq!(target_within(&mut cluster, SECOND), Some(SBG_1));
+}
+
+#[test]
+fn a_leader_cut_off_from_the_owner_hands_over_for_every_address() {
+    for provider in [None, Some(ProviderKind::Ovh)] {
+        let mut cluster = led_by(SBG_1, provider);
+        cluster.silent.insert(GRA_1);
+        cluster.adjust_report = |report| {
+            if report.node == WITNESS {
+                report.links.entry(GRA_1).or_default().answered_age = Some(Duration::ZERO);
+            } else {
+                report.peers_heard.remove(&GRA_1);
+            }
+        };
+        assert_eq!(target_within(&mut cluster, SECOND / 2), Some(WITNESS));
+        assert_eq!(cluster.owner_node(), Some(GRA_1));
+
+        cluster.run_until_within("the end of the wait", 4 * SECOND, |cluster| {
+            cluster.owner_node() == Some(SBG_1)
+        });
+    }
+}
+
+#[test]
+fn an_owner_that_only_answers_pings_is_replaced() {
+    let mut cluster = led_by(SBG_1, Some(ProviderKind::Ovh));
+    cluster.silent.insert(GRA_1);
+    cluster.adjust_report = |report| {
+        report.links.entry(GRA_1).or_default().answered_age = Some(Duration::ZERO);
+    };
+    assert_eq!(target_within(&mut cluster, SECOND / 2), None);
+    assert_eq!(cluster.owner_node(), Some(SBG_1));
+}
+
+#[test]
+fn a_leader_hands_over_to_reach_the_only_standby_that_could_serve() {
+    let mut cluster = led_by(WITNESS, None);
+    cluster.network.far_observer = Some(WITNESS);
+    cluster.silent.insert(SBG_1);
+    cluster.adjust_report = |report| {
+        if report.node == WITNESS {
+            report.peers_heard.remove(&SBG_1);
+        }
+    };
+    assert_eq!(target_within(&mut cluster, 6 * SECOND), None);
+
+    cluster.network.without_upstreams.insert(GRA_1);
+    assert_eq!(target_within(&mut cluster, 2 * SECOND), Some(GRA_1));
+}
