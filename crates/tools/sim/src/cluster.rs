@@ -25,6 +25,7 @@ mod world;
 mod year;
 
 pub use edges::{EdgeTimes, simulate_edges};
+pub use faults::minority::{CutCase, cut_cases};
 pub use loss::{LossOutcome, simulate_loss};
 pub use report::{Run, SeedReport};
 pub use seeded_bug::SeededBug;

@@ -48,9 +48,12 @@ pub enum Rule {
     /// Only an operator makes an empty or stale Redis server primary while another server has the
     /// data.
     GoodCopyStays,
-    /// While one majority of the voters and a candidate owner are healthy, external clients are
+    /// While one majority of the voters is sound, and one of them can serve, external clients are
     /// served at the address in time.
     Served,
+    /// An owner in a sound majority keeps its clients, except for one disconnection on a shared
+    /// network.
+    NoHarm,
     /// The headline is not good while clients fail, and the cluster names a lasting fault.
     HeadlineIsTrue,
     /// A failover that the leader has promised for some seconds happens in the stated time.

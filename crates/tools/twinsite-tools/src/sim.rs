@@ -29,10 +29,9 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
         .as_ref()
         .map(|only| only.iter().copied().collect());
     let mut run = Run {
-        seed,
         only,
         timeline: arguments.trace,
-        mistake: None,
+        ..Run::of(seed)
     };
 
     if arguments.shrink {

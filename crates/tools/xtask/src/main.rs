@@ -70,8 +70,8 @@ enum Task {
     Release,
     /// Run the seeded simulation of whole clusters
     Sim(simulate::SimulateArguments),
-    /// Find a seed for each seeded bug of the simulation that has lost its own, and store it in
-    /// mistakes.json
+    /// Store a current seed for each seeded bug of the simulation in mistakes.json, which spares
+    /// the tests a search
     Mistakes {
         /// Only the seeded bugs with this text in their name
         name: Option<String>,

@@ -314,29 +314,6 @@ fn could_serve(
             continue;
         }
 
-        // A node connected to only some of them can keep disturbing their elections.
-        let disturbs = |other: &NodeLayout| {
-            conditions
-                .iter()
-                .filter(|now| now.nodes.get(&other.name).is_some_and(|node| node.runs()))
-                .any(|now| {
-                    let links: BTreeSet<_> = sites
-                        .iter()
-                        .flat_map(|site| both(now, site, &other.site))
-                        .map(|link| link.map(|link| link as u8))
-                        .collect();
-                    links.len() > 1 || links.contains(&Some(LinkCondition::Impaired as u8))
-                })
-        };
-        if layout
-            .nodes
-            .iter()
-            .filter(|node| !sites.contains(&node.site))
-            .any(disturbs)
-        {
-            continue;
-        }
-
         let answers = |instance: &InstanceLayout| {
             conditions
                 .iter()

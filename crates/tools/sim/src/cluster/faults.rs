@@ -6,6 +6,7 @@ pub(crate) mod founding;
 pub(crate) mod kinds;
 pub(crate) mod layouts;
 pub(crate) mod maintenance;
+pub(crate) mod minority;
 pub(crate) mod obstacles;
 mod partial_failures;
 mod withdrawal;

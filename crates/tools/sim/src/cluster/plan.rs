@@ -578,16 +578,10 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
     if random.bool() {
         let all = random.bool();
         let routed = random.usize(..spec.floating_ips.len());
-        for (place, ip) in spec.floating_ips.iter_mut().enumerate() {
-            if all || place == routed {
-                ip.provider = ProviderKind::Ovh;
-                ip.address = IpAddr::from([203, 0, 113, 10 + place as u8]);
-            }
+        for place in (0..spec.floating_ips.len()).filter(|place| all || *place == routed) {
+            route_at_provider(&mut spec, place);
         }
 
-        for node in &mut spec.nodes {
-            node.provider_server = ServerName::new(format!("ns-{}", node.id.0)).ok();
-        }
         let call = Duration::from_millis(random.u64(400..=1_200));
         spec.timing.provider_call = Some(HumanDuration(call));
     }
@@ -620,6 +614,16 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
     spec
 }
 
+/// Lets a provider route the address at this index.
+pub(super) fn route_at_provider(spec: &mut ClusterSpec, place: usize) {
+    let ip = &mut spec.floating_ips[place];
+    ip.provider = ProviderKind::Ovh;
+    ip.address = IpAddr::from([203, 0, 113, 10 + place as u8]);
+    for node in &mut spec.nodes {
+        node.provider_server = ServerName::new(format!("ns-{}", node.id.0)).ok();
+    }
+}
+
 /// Returns a route that uses only one of the two upstreams of each site.
 fn api_route(spec: &ClusterSpec) -> RouteSpec {
     let upstreams = spec.upstreams.iter().step_by(2);
@@ -640,7 +644,6 @@ pub(super) fn base() -> ClusterSpec {
     parsed.clone()
 }
 
-#[cfg(test)]
 impl Plan {
     /// Returns a plan that no seed changes: these nodes, one address, few requests and no fault.
     pub(super) fn fixed(nodes: &[u64]) -> Self {
@@ -695,6 +698,7 @@ impl Plan {
     }
 
     /// Adds a managed Redis whose replica is several writes behind.
+    #[cfg(test)]
     pub(super) fn with_managed_redis(mut self) -> Self {
         specify(Arc::make_mut(&mut self.spec));
         let ms = Duration::from_millis;

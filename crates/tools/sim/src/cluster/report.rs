@@ -5,7 +5,10 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 144] = [
+pub(super) const COUNTED: [&str; 147] = [
+    "runs with a faulty minority",
+    "owners that had to be left alone",
+    "disconnections that were allowed",
     "changes of a writer",
     "comparisons of the layouts",
     "entrances that closed in a cut",
@@ -159,6 +162,8 @@ pub struct Run {
     pub seed: u64,
     /// A seeded bug to enable, to check that it is detected.
     pub mistake: Option<SeededBug>,
+    /// Whether `mistake` only selects the faults, and stays disabled.
+    pub is_control: bool,
     /// Whether to record a timeline. Recording costs more than the run itself.
     pub timeline: bool,
     /// Numbers of the faults and operator requests to enable; `None` enables all.

@@ -1,6 +1,6 @@
 //! Executes one run.
 
-use super::faults::{entrances, founding, layouts, maintenance, writers};
+use super::faults::{entrances, founding, layouts, maintenance, minority, writers};
 use super::report::{Run, SeedReport};
 use super::run_seed::SimulationRun;
 use super::seeded_bug::SeededBug;
@@ -29,6 +29,19 @@ impl Run {
         }
     }
 
+    /// Returns the run with the faults that would show a seeded bug, and without that bug.
+    #[must_use]
+    pub fn as_control(self) -> Self {
+        Self {
+            is_control: true,
+            ..self
+        }
+    }
+
+    pub(super) fn enabled_bug(&self) -> Option<SeededBug> {
+        self.mistake.filter(|_| !self.is_control)
+    }
+
     /// Runs `work` inside an idle, seeded tokio runtime. Tokio's channels randomise their wake-up
     /// order with the seed of the entered runtime.
     pub(super) fn inside<T>(&self, work: impl FnOnce() -> T) -> T {
@@ -51,7 +64,11 @@ impl Run {
         });
 
         let mut counts = Vec::new();
-        let further = [layouts::execute(self), writers::execute(self)];
+        let further = [
+            layouts::execute(self),
+            writers::execute(self),
+            minority::execute(self),
+        ];
         for report in short.into_iter().chain(further.into_iter().flatten()) {
             // A seeded bug that has a short run can appear only there.
             if report.violation.is_some() || self.mistake.is_some() {
@@ -68,13 +85,18 @@ impl Run {
     }
 
     pub fn execute(&self) -> SeedReport {
-        DisabledRule::set_for_thread(if let Some(SeededBug::Rule(fault)) = self.mistake {
+        self.guarded(|| self.execute_parts())
+    }
+
+    /// Runs `work` with the seeded bug, and turns a panic into a violation.
+    pub(super) fn guarded(&self, work: impl FnOnce() -> SeedReport) -> SeedReport {
+        DisabledRule::set_for_thread(if let Some(SeededBug::Rule(fault)) = self.enabled_bug() {
             Some(fault)
         } else {
             None
         });
 
-        catch_unwind(AssertUnwindSafe(|| self.execute_parts())).unwrap_or_else(|panic| {
+        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
             let message = panic.downcast_ref::<&str>().map(ToString::to_string);
             let message = message.or_else(|| panic.downcast_ref::<String>().cloned());
             let detail = message.unwrap_or_else(|| "without a message".to_owned());

@@ -99,11 +99,11 @@ impl SimulationRun {
 
     /// Like [`Self::begin`], but `adjust` changes the plan that was drawn.
     pub(super) fn begin_with(run: &Run, adjust: impl FnOnce(&mut Plan)) -> Self {
-        let mistake = run.mistake;
+        let mistake = run.enabled_bug();
         let executor = Executor::new(run.seed);
         let mut random = Executor::random();
-        let mut plan = Plan::draw_for(mistake, &mut random);
-        if mistake.is_none() && run.seed % 5 == REGION_SEED {
+        let mut plan = Plan::draw_for(run.mistake, &mut random);
+        if run.mistake.is_none() && run.seed % 5 == REGION_SEED {
             plan.place_in_one_region(&mut fastrand::Rng::with_seed(run.seed.rotate_left(31)));
         }
         adjust(&mut plan);
@@ -356,6 +356,15 @@ impl SimulationRun {
             self.send_random_request();
             let pause = self.around(self.plan.ask_every);
             self.advance(pause);
+            self.supervise();
+        }
+    }
+
+    /// Advances time until `is_done` holds, a rule is violated, or `timeout` is over.
+    pub(super) fn run_until(&mut self, timeout: TrueTime, is_done: impl Fn(&Self) -> bool) {
+        let deadline = Executor::now() + timeout;
+        while !is_done(self) && Executor::now() < deadline && self.oracle.has_no_violation() {
+            self.advance((deadline - Executor::now()).min(20 * MS));
             self.supervise();
         }
     }
@@ -618,7 +627,6 @@ impl SimulationRun {
     /// Restarts nodes that have stopped, for example because of a full disk.
     pub(super) fn supervise(&mut self) {
         for node in 0..self.nodes.len() {
-            self.nodes[node].measure_disk();
             if let Some(why) = self.nodes[node].broken() {
                 let id = self.nodes[node].id;
                 self.oracle

@@ -92,6 +92,16 @@ impl SeededBug {
         )
     }
 
+    /// Whether the bug can only appear with lasting faults beside a sound majority.
+    pub(super) const fn is_about_minorities(self) -> bool {
+        matches!(
+            self,
+            Self::Rule(
+                DisabledRule::LeaderWithoutQuorumSpeaks | DisabledRule::OwnerBehindBridgeReplaced
+            )
+        )
+    }
+
     /// Whether the bug can only appear with provider calls.
     pub(super) const fn is_about_provider_calls(self) -> bool {
         matches!(

@@ -225,7 +225,7 @@ fn a_constantly_changing_majority_does_not_count() {
 }
 
 #[test]
-fn a_partial_cut_excuses_an_outage_but_isolation_does_not() {
+fn no_cut_excuses_an_outage_while_a_majority_is_connected() {
     let cut = |links: &[(&str, &str)]| {
         let mut drill = Drill::new();
         drill.until(5_000);
@@ -243,9 +243,8 @@ fn a_partial_cut_excuses_an_outage_but_isolation_does_not() {
         ])
         .is_some()
     );
-    assert_eq!(
-        cut(&[("gra", "sbg"), ("gra", "wit")]),
-        None,
+    assert!(
+        cut(&[("gra", "sbg"), ("gra", "wit")]).is_some(),
         "it hears the others, and they do not hear it"
     );
 

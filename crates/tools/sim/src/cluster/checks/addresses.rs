@@ -13,6 +13,8 @@ use twinsite_model::{FloatingIpName, NodeId, Token};
 pub(crate) struct OwnershipChecker {
     answering: BTreeMap<FloatingIpName, Option<(NodeId, Token)>>,
     newest: BTreeMap<FloatingIpName, Token>,
+    /// Each time at which a node began to answer for an address, with its token.
+    takeovers: BTreeMap<FloatingIpName, Vec<(TrueTime, Token)>>,
     /// Number of times that a node began to answer.
     pub(crate) taken_over: u64,
 }
@@ -66,6 +68,9 @@ impl OwnershipChecker {
             trace.mix(&[now, node.0, token.epoch.0]);
             trace.note(now, || format!("{node} answers for {ip} under {token}"));
             self.taken_over += 1;
+            let takeovers = self.takeovers.entry(ip.clone()).or_default();
+            takeovers.push((now, token));
+
             let newest = self.newest.entry(ip.clone()).or_insert(token);
             if token < *newest {
                 let detail = format!("{ip}: {node} answers under {token} after {newest}");
@@ -78,6 +83,11 @@ impl OwnershipChecker {
     /// Returns the node that answers for an address, with its token.
     pub(crate) fn answers(&self, ip: &FloatingIpName) -> Option<(NodeId, Token)> {
         self.answering.get(ip).copied().flatten()
+    }
+
+    /// Returns each time at which a node began to answer for an address, the oldest first.
+    pub(crate) fn takeovers(&self, ip: &FloatingIpName) -> &[(TrueTime, Token)] {
+        self.takeovers.get(ip).map_or(&[], Vec::as_slice)
     }
 
     /// All addresses.

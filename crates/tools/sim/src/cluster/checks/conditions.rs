@@ -1,6 +1,6 @@
 //! Collects the condition of a simulated cluster for the liveness rule.
 
-use super::liveness::{Condition, NodeSet, PLACES_MAX};
+use super::liveness::{Condition, NodeSet, PLACES_MAX, SOUND_LOSS_MAX};
 use crate::clock::nanos;
 use crate::cluster::faults::obstacles::Obstacle;
 use crate::cluster::pending::FaultRepair;
@@ -55,7 +55,6 @@ impl SimulationRun {
     }
 
     fn condition(&self) -> Condition {
-        let ids: Vec<_> = self.nodes.iter().map(|node| node.id).collect();
         let is_served = self
             .plan
             .spec
@@ -64,32 +63,12 @@ impl SimulationRun {
             .any(|upstream| self.sight.is_healthy(&upstream.name));
 
         let obstacles = || self.nodes.iter().map(|node| node.kernel.obstacle());
-        let links = |holds: &dyn Fn(bool, bool) -> bool| {
-            let is_cut = |from, to| self.net.is_cut(from, to) || self.net.is_refused(from, to);
-            let of = |from: &_| {
-                node_set(
-                    ids.iter()
-                        .map(|to| holds(is_cut(*from, *to), is_cut(*to, *from))),
-                )
-            };
-            let mut links = [0; PLACES_MAX];
-            links
-                .iter_mut()
-                .zip(&ids)
-                .for_each(|(link, from)| *link = of(from));
-            links
-        };
-
         let running = node_set(self.nodes.iter().map(|node| node.raft().is_some()));
         Condition {
-            // No voters count during a membership change, because the majority is about to change.
-            voters: if self.is_complete() {
-                node_set(ids.iter().map(|_| true))
-            } else {
-                0
-            },
+            voters: self.voters(),
             running,
-            well: running & node_set((0..ids.len()).map(|place| self.is_within_timings(place))),
+            well: running
+                & node_set((0..self.nodes.len()).map(|place| self.is_within_timings(place))),
             able: running
                 & node_set(
                     obstacles()
@@ -98,39 +77,41 @@ impl SimulationRun {
             serving: node_set(
                 obstacles().map(|obstacle| !obstacle.is_some_and(Obstacle::silences)),
             ),
-            hears: links(&|there, back| !there && !back),
-            apart: links(&|there, back| there && back),
-            provider: self.provider.is_reached(),
+            hears: self.sound_links(),
+            provider_failed: self.provider.failed_at(),
         }
     }
 
-    /// Whether the cluster has all its members, and a log format that supports the liveness rule.
-    fn is_complete(&self) -> bool {
-        let mut states = self
+    /// Returns the nodes that are known to have a vote. A machine that replaces a lost one has none
+    /// yet. No node counts until an operator has recovered a lost majority, or while the log has a
+    /// format without the moves that the liveness rule needs.
+    fn voters(&self) -> NodeSet {
+        let mut formats = self
             .nodes
             .iter()
             .filter_map(|node| node.peek(|raft| raft.state().format));
-        let is_whole = self.replacement.is_none()
-            && self.disaster.lost.is_empty()
-            && !self.nodes.iter().any(|node| node.disk.is_damaged());
-        is_whole && states.all(|format| format >= Format::AVAILABILITY) && self.is_fair()
+        if !self.disaster.lost.is_empty() || formats.any(|format| format < Format::AVAILABILITY) {
+            return 0;
+        }
+
+        let joining = self.replacement.map(|replacement| replacement.new);
+        node_set(self.nodes.iter().map(|node| Some(node.id) != joining))
     }
 
-    /// Whether the network and the disks meet the timing assumptions.
-    fn is_fair(&self) -> bool {
-        let network_conditions = self.net.conditions();
-        let disk = self.plan.disk;
-        // Every quorum round crosses the leader's links. A slow follower excuses no outage.
-        let leaders = self
-            .nodes
-            .iter()
-            .filter(|node| node.peek(|raft| raft.status().borrow().is_leader) == Some(true));
-        let detour = leaders
-            .map(|node| self.net.detour(node.id))
-            .max()
-            .unwrap_or_default();
-        let there_and_back = 2 * network_conditions.delay_max + detour + nanos(disk.sync_max);
-        network_conditions.lost == 0 && there_and_back <= nanos(self.plan.spec.timing().heartbeat)
+    /// Returns the peers to which each node has a sound link. A round trip on such a link, with a
+    /// commit, fits into a heartbeat.
+    fn sound_links(&self) -> [NodeSet; PLACES_MAX] {
+        let heartbeat = self.plan.spec.timing().heartbeat;
+        let round_trip_max = nanos(heartbeat.saturating_sub(self.plan.disk.sync_max));
+
+        let mut links = [0; PLACES_MAX];
+        for (peers, node) in links.iter_mut().zip(&self.nodes) {
+            *peers = node_set(self.nodes.iter().map(|peer| {
+                self.net
+                    .is_within([node.id, peer.id], round_trip_max, SOUND_LOSS_MAX)
+            }));
+        }
+        links
     }
 
     pub(super) fn is_within_timings(&self, place: usize) -> bool {

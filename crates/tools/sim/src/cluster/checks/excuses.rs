@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use twinsite_controller::PathQuality;
 use twinsite_model::released_text;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{FloatingIpName, NodeId, Reason, State, Token};
+use twinsite_model::{FloatingIpName, NodeId, Outcome, Reason, State, Token};
 
 const MINUTE: TrueTime = 60_000 * MS;
 /// Time until a node gets an address back after its first, second and later losses.
@@ -31,8 +31,11 @@ pub(crate) struct Excuses {
 struct FaultMove {
     from: NodeId,
     ended_at: TrueTime,
+    to: NodeId,
     /// Whether only probes from outside showed the fault.
     is_attempt: bool,
+    /// Whether an observer has reached the address at its new owner.
+    is_verified: bool,
 }
 
 impl Excuses {
@@ -43,14 +46,15 @@ impl Excuses {
             .filter(|made| matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy))
         {
             if let (Some(token), Some(from)) = (made.token, &made.from) {
-                let is_attempt = released_text::is_attempt(&made.evidence);
-                self.moves
-                    .entry((made.ip.clone(), token))
-                    .or_insert(FaultMove {
-                        from: from.node,
-                        ended_at: now,
-                        is_attempt,
-                    });
+                let known = self.moves.entry((made.ip.clone(), token));
+                let known = known.or_insert(FaultMove {
+                    from: from.node,
+                    ended_at: now,
+                    to: made.target,
+                    is_attempt: released_text::is_attempt(&made.evidence),
+                    is_verified: false,
+                });
+                known.is_verified |= matches!(made.ended, Some((_, Outcome::Verified)));
             }
         }
     }
@@ -84,8 +88,12 @@ impl SimulationRun {
             state.and_then(|state| state.floating_ips.get(&ip.name)?.operation.as_ref());
         let by_operator = state.is_some_and(|state| state.pause.is_some())
             || operation.is_some_and(|it| it.reason.is_manual());
+        let owner = state.and_then(|state| state.owner(&ip.name));
+        let mut voters = self.nodes.iter().take(PLACES_MAX);
+        let owner = owner.and_then(|owner| voters.position(|node| node.id == owner.node));
         let excuse = Excuse {
             by_operator,
+            assigned: owner.map_or(0, |place| 1 << place),
             ..Excuse::default()
         };
         let Some(holder) = holder else { return excuse };
@@ -119,7 +127,12 @@ impl SimulationRun {
             .served_at
             .get(&(ip.name.clone(), self.nodes[holder].id));
         let has_traffic = served_at.is_some_and(|at| Executor::now() < at + TRAFFIC_COUNTS);
-        let has_used_attempt = self.excuses.moves_of(&ip.name).any(|made| made.is_attempt);
+        // No run is long enough for a new owner to serve for a minute, and to fail afterwards.
+        let is_futile = |made: &FaultMove| !made.is_verified || made.to == self.nodes[holder].id;
+        let has_used_attempt = self
+            .excuses
+            .moves_of(&ip.name)
+            .any(|made| made.is_attempt && is_futile(made));
         if obstacle.needs_observers()
             && has_used_attempt
             && (ip.provider.is_routed() || has_traffic)

@@ -1,9 +1,9 @@
-//! The rule that a promised failover happens: the owner loses its power, and another node must
-//! take over in the time that the leader has stated.
+//! The rule that the leader's promises hold. If the owner loses its power, another node takes over
+//! in the stated time. If another voter does, the quorum remains.
 
 use crate::clock::{MS, TrueTime, nanos};
 use crate::cluster::run_seed::SimulationRun;
-use crate::runtime::{Executor, SimRuntime, spawn};
+use crate::runtime::{Executor, Raft, SimRuntime, spawn};
 use crate::violation::Rule;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -16,42 +16,87 @@ use twinsite_model::FloatingIpName;
 const PROMISED_FOR: TrueTime = 4_000 * MS;
 const POLL_INTERVAL: TrueTime = 200 * MS;
 
+/// What a leader says about the next failure.
+#[derive(Debug, Clone, Copy)]
+struct Promise {
+    /// The time of a failover from a silent owner.
+    failover: Duration,
+    /// Whether the quorum outlives the loss of any one voter.
+    tolerates_failure: bool,
+}
+
 impl SimulationRun {
-    /// Tests the forecast for the first address, if that keeps promising a failover.
+    /// Tests the forecast for the first address, if that keeps promising a failover. The owner or
+    /// a random voter loses its power.
     pub(crate) fn check_forecast(&mut self) {
+        let voter = self.random.usize(..self.nodes.len());
+        let victim = self.random.bool().then_some(voter);
+        self.check_forecast_for(victim);
+    }
+
+    /// Tests the forecast with the loss of the voter at this index, or else of the owner. All
+    /// earlier faults stay, and no node is restarted.
+    fn check_forecast_for(&mut self, victim: Option<usize>) {
         self.plan.drills = 0;
         let ip = self.plan.spec.floating_ips[0].name.clone();
-        let Some(stated) = self.lasting_promise(&ip) else {
+        let Some(promise) = self.lasting_promise(&ip) else {
             return;
         };
         let Some(owner) = self.reached_node(&ip) else {
             return;
         };
 
-        let id = self.nodes[owner].id;
-        self.note(|| format!("{id} loses its power, to test the forecast of {stated:?}"));
+        let victim = victim.filter(|_| promise.tolerates_failure);
+        let victim = victim.unwrap_or(owner);
+        let id = self.nodes[victim].id;
+        self.note(|| format!("{id} loses its power, to test {promise:?}"));
         self.count("forecasts that were tested", 1);
-        self.power_loss(owner);
-        // The fault and this loss stay. The service manager restarts a node that exits from now on.
-        self.plan.lasting = None;
+        self.power_loss(victim);
 
-        let lost_at = Executor::now();
-        let limit = self.takeover_limit(stated);
-        while self.oracle.has_no_violation()
-            && self.reached_node(&ip).is_none_or(|node| node == owner)
-        {
-            if Executor::now() > lost_at + limit {
-                let detail = format!(
-                    "no node has {ip} after {} ms, and the forecast was {stated:?}",
-                    limit / MS
-                );
-                return self
-                    .oracle
-                    .report(Rule::ForecastIsTrue, Executor::now(), detail);
-            }
-            self.advance(10 * MS);
-            self.supervise();
+        let problem = if victim == owner {
+            self.watch_failover(&ip, owner, promise.failover)
+        } else {
+            self.watch_quorum(&ip)
+        };
+        if let Some(problem) = problem {
+            let detail = format!("{problem} after the loss of {id}, despite {promise:?}");
+            self.oracle
+                .report(Rule::ForecastIsTrue, Executor::now(), detail);
         }
+    }
+
+    /// Returns a problem unless another node takes over in the stated time.
+    fn watch_failover(
+        &mut self,
+        ip: &FloatingIpName,
+        owner: usize,
+        stated: Duration,
+    ) -> Option<String> {
+        let limit = self.takeover_limit(stated);
+        self.run_until(limit, |run| {
+            run.reached_node(ip).is_some_and(|node| node != owner)
+        });
+        let has_moved = self.reached_node(ip).is_some_and(|node| node != owner);
+        (!has_moved).then(|| format!("no node has {ip} {} ms", limit / MS))
+    }
+
+    /// Returns a problem unless the remaining voters confirm a leader, and the address is held,
+    /// within the time of the liveness rule.
+    fn watch_quorum(&mut self, ip: &FloatingIpName) -> Option<String> {
+        let timing = self.plan.spec.timing();
+        let works = |run: &Self| {
+            let has_quorum =
+                |raft: &Raft| raft.quorum_ack_age().is_some_and(|age| age < timing.lease);
+            let mut nodes = run.nodes.iter();
+            nodes.any(|node| node.peek(has_quorum) == Some(true)) && run.reached_node(ip).is_some()
+        };
+
+        // Leases and confirmations from before the loss must have ended.
+        let outdated = nanos(timing.wait());
+        self.run_until(outdated, |_| false);
+        let limit = self.liveness.takeover();
+        self.run_until(limit - outdated, works);
+        (!works(self)).then(|| format!("{ip} has no quorum or no holder {} ms", limit / MS))
     }
 
     /// Adds the delays that no node measures to a stated time: of clocks, kernels and sound disks.
@@ -60,8 +105,8 @@ impl SimulationRun {
         nanos(by_slowest_clock + 4 * self.plan.pace.rule_max + 8 * self.plan.disk.sync_max)
     }
 
-    /// Returns the last stated time, if every poll finds a promise.
-    fn lasting_promise(&mut self, ip: &FloatingIpName) -> Option<Duration> {
+    /// Returns the last promise, if every poll finds one.
+    fn lasting_promise(&mut self, ip: &FloatingIpName) -> Option<Promise> {
         let mut stated = None;
         for _ in 0..PROMISED_FOR / POLL_INTERVAL {
             stated = Some(self.poll_promise(ip)?);
@@ -69,8 +114,8 @@ impl SimulationRun {
         stated
     }
 
-    /// Returns the failover time that the newest leader states, unless its headline excludes one.
-    fn poll_promise(&mut self, ip: &FloatingIpName) -> Option<Duration> {
+    /// Returns the promise of the newest leader, unless its headline excludes a failover.
+    fn poll_promise(&mut self, ip: &FloatingIpName) -> Option<Promise> {
         let leaders = self.nodes.iter().filter_map(|node| {
             let context = node.running()?.context.clone();
             let status = context.raft.status().borrow().clone();
@@ -87,8 +132,12 @@ impl SimulationRun {
             let wall = SimRuntime::wall_now();
             let headline = controller.summary(now, wall, &state)?.headline;
             let is_ready = matches!(headline, Headline::Ready | Headline::Problems(_));
+            let voters = controller.voter_count(now, wall, &state);
             match controller.explain(now, wall, &state, &ip)?.failover {
-                Forecast::Possible { after_silence, .. } if is_ready => Some(after_silence.about),
+                Forecast::Possible { after_silence, .. } if is_ready => Some(Promise {
+                    failover: after_silence.about,
+                    tolerates_failure: voters.is_some_and(|it| it.tolerated_failures() > 0),
+                }),
                 _ => None,
             }
         };
@@ -162,10 +211,29 @@ mod tests {
                     run.net.set_detour(run.nodes[node].id, detour);
                     run.run_with_requests(Executor::now() + 5_000 * MS);
                 }
-                run.check_forecast();
+                run.check_forecast_for(None);
             });
             assert_eq!(report.counts["forecasts that were tested"], 1, "{node}");
         }
+    }
+
+    #[test]
+    fn the_quorum_outlives_any_voter_while_a_slow_disk_is_tolerated() {
+        let commits = [40, 90, 180].map(Duration::from_millis);
+        let mut tested = 0;
+        for (commit, victim) in commits.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
+            let report = on_three_voters(|run| {
+                run.plan.lasting = Some(ClusterFault::SlowDisk);
+                run.nodes[2].disk.set_health(|health| {
+                    health.sync_min = commit;
+                    health.sync_max = commit;
+                });
+                run.run_with_requests(20_000 * MS);
+                run.check_forecast_for(Some(victim));
+            });
+            tested += report.counts["forecasts that were tested"];
+        }
+        assert_eq!(tested, 4, "only the slowest disk ends the promise");
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! The liveness rule. If one majority of the voters and one node that can serve an address stay
-//! healthy for a given time, external clients are served at that address.
+//! The liveness rule. If one majority of the voters and the links among them stay sound for a given
+//! time, and one of them can serve an address, external clients are served at that address. The
+//! other nodes and links may do anything.
 //!
 //! The majority must be the same throughout. "Some majority at each moment" would blame the nodes
 //! for elections that a changing network does not let them finish.
@@ -18,6 +19,9 @@ pub(crate) type NodeSet = u8;
 /// Maximum number of nodes in a simulated cluster.
 pub(crate) const PLACES_MAX: usize = 5;
 
+/// Lost packets per thousand that a sound link may have, in each direction.
+pub(crate) const SOUND_LOSS_MAX: u32 = 20;
+
 /// Condition of all nodes between two moments at which it may change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Condition {
@@ -31,12 +35,10 @@ pub(crate) struct Condition {
     pub(crate) able: NodeSet,
     /// Hosts that serve external clients on the addresses that they hold.
     pub(crate) serving: NodeSet,
-    /// For each node, the nodes with which it exchanges messages in both directions.
+    /// For each node, the nodes to which its link is sound.
     pub(crate) hears: [NodeSet; PLACES_MAX],
-    /// For each node, the nodes from and to which every message is lost.
-    pub(crate) apart: [NodeSet; PLACES_MAX],
-    /// Whether the provider of routed addresses executes calls.
-    pub(crate) provider: bool,
+    /// When the provider of routed addresses last failed.
+    pub(crate) provider_failed: TrueTime,
 }
 
 /// The reasons that the manual accepts for a longer wait of one address. They hold at one moment.
@@ -47,6 +49,8 @@ pub(crate) struct Excuse {
     pub(crate) visibility: Visibility,
     /// The candidates that a back-off excludes.
     pub(crate) waiting: NodeSet,
+    /// The node to which the cluster has assigned the address, if any.
+    pub(crate) assigned: NodeSet,
 }
 
 /// The evidence that the nodes can have about the holder's fault.
@@ -81,18 +85,15 @@ fn members(places: NodeSet) -> impl Iterator<Item = usize> {
 }
 
 impl Condition {
-    /// Whether the majority and the candidate are healthy, and no other node disrupts their
-    /// elections.
+    /// Whether these nodes and all links among them are sound.
+    fn are_sound(&self, nodes: NodeSet) -> bool {
+        let hears_all = |place: usize| (self.hears[place] | 1 << place) & nodes == nodes;
+        nodes & self.well == nodes && members(nodes).all(hears_all)
+    }
+
+    /// Whether the majority is sound, and this member of it can serve.
     fn is_well(&self, quorum: NodeSet, candidate: usize) -> bool {
-        let all = quorum | 1 << candidate;
-        let hear_all = |place: usize| (self.hears[place] | 1 << place) & all == all;
-        let hear_none = |place: usize| self.apart[place] & all == all;
-        quorum & self.voters == quorum
-            && all & self.well == all
-            && self.able >> candidate & 1 == 1
-            && members(all).all(hear_all)
-            // A node that reaches only some of them can disrupt their elections repeatedly.
-            && members(self.running & !all).all(|other| hear_all(other) || hear_none(other))
+        quorum & self.voters == quorum && self.able >> candidate & 1 == 1 && self.are_sound(quorum)
     }
 }
 
@@ -134,7 +135,7 @@ impl Limits {
     }
 }
 
-/// A majority and a candidate owner.
+/// A majority, and one of its members as the candidate owner.
 #[derive(Debug, Clone, Copy)]
 struct Group {
     quorum: NodeSet,
@@ -156,6 +157,8 @@ struct Address {
     visibility: (Visibility, TrueTime),
     /// When a back-off last excluded each candidate.
     waited: [TrueTime; PLACES_MAX],
+    /// When it was last assigned to each node.
+    assigned: [TrueTime; PLACES_MAX],
     /// The node that held it last.
     holder: Option<usize>,
 }
@@ -167,8 +170,6 @@ pub(crate) struct LivenessChecker {
     addresses: BTreeMap<FloatingIpName, Address>,
     /// When each host last ran but could not serve external clients.
     unable: [TrueTime; PLACES_MAX],
-    /// When the provider last failed to execute calls.
-    provider_failed: TrueTime,
     /// Downtime before this time is ignored.
     excused: TrueTime,
     /// Number of checks that found an address unserved for longer than the takeover limit.
@@ -176,14 +177,10 @@ pub(crate) struct LivenessChecker {
 }
 
 impl LivenessChecker {
-    /// Creates a checker for all addresses of a run, except those whose provider fails at random.
+    /// Creates a checker for all addresses of a run.
     pub(crate) fn of(plan: &Plan) -> Self {
         let spec = &plan.spec;
-        let ips = spec
-            .floating_ips
-            .iter()
-            .filter(|ip| !ip.provider.is_routed() || plan.behaviour.is_calm());
-        let addresses = ips.map(|ip| {
+        let addresses = spec.floating_ips.iter().map(|ip| {
             let owners: Vec<_> = spec.candidates(ip).map(|node| node.id).collect();
             let places = spec
                 .nodes
@@ -213,8 +210,8 @@ impl LivenessChecker {
             is_well: false,
             since: 0,
         };
-        let groups =
-            majorities.flat_map(|quorum| (0..nodes).map(move |candidate| group(quorum, candidate)));
+        let groups = majorities
+            .flat_map(|quorum| members(quorum).map(move |candidate| group(quorum, candidate)));
 
         let addresses = addresses.into_iter().map(|(ip, candidates, is_routed)| {
             (
@@ -225,6 +222,7 @@ impl LivenessChecker {
                     answered: 0,
                     visibility: (Visibility::Located, 0),
                     waited: [0; PLACES_MAX],
+                    assigned: [0; PLACES_MAX],
                     holder: None,
                 },
             )
@@ -236,7 +234,6 @@ impl LivenessChecker {
             groups: groups.collect(),
             addresses: addresses.collect(),
             unable: [0; PLACES_MAX],
-            provider_failed: 0,
             excused: 0,
             judged: 0,
         }
@@ -282,6 +279,31 @@ impl LivenessChecker {
         }
     }
 
+    fn sound_groups(&self) -> impl Iterator<Item = &Group> {
+        let may_own = |group: &Group| {
+            let mut addresses = self.addresses.values();
+            addresses.any(|address| address.candidates >> group.candidate & 1 == 1)
+        };
+        let groups = self.groups.iter();
+        groups.filter(move |group| group.is_well && may_own(group))
+    }
+
+    /// Whether some majority is sound, and has a member that can serve.
+    pub(crate) fn has_sound_majority(&self) -> bool {
+        self.sound_groups().next().is_some()
+    }
+
+    /// Whether such a majority would remain after the loss of this node.
+    pub(crate) fn has_sound_majority_without(&self, place: usize) -> bool {
+        self.sound_groups()
+            .any(|group| group.quorum >> place & 1 == 0)
+    }
+
+    /// Whether this node can serve, and belongs to a sound majority.
+    pub(crate) fn is_in_sound_majority(&self, place: usize) -> bool {
+        self.sound_groups().any(|group| group.candidate == place)
+    }
+
     /// Ignores downtime before this time, because an operator has aborted a move or deposed the
     /// leader.
     pub(crate) fn restart(&mut self, until: TrueTime) {
@@ -303,9 +325,6 @@ impl LivenessChecker {
         for place in members(unable(&before) | unable(&condition)) {
             self.unable[place] = now;
         }
-        if !before.provider || !condition.provider {
-            self.provider_failed = now;
-        }
     }
 
     /// Checks one address. `holders` are the nodes that answer for it and to which it is routed.
@@ -324,6 +343,7 @@ impl LivenessChecker {
 
         address.holder = members(holders).next().or(address.holder);
         members(excuse.waiting).for_each(|place| address.waited[place] = now);
+        members(excuse.assigned).for_each(|place| address.assigned[place] = now);
         if address.visibility.0 != excuse.visibility {
             address.visibility = (excuse.visibility, now);
         }
@@ -349,7 +369,7 @@ impl LivenessChecker {
             0
         };
         let unserved_since = if address.is_routed {
-            unserved_since.max(self.provider_failed)
+            unserved_since.max(self.condition.provider_failed)
         } else {
             unserved_since
         };
@@ -371,8 +391,7 @@ impl LivenessChecker {
         let Some(group) = longest else { return };
 
         let since = unserved_since.max(available_since(group));
-        let allowed =
-            self.limits.takeover + routed + self.more_time(&address, group.candidate, since);
+        let allowed = self.limits.takeover + routed + self.more_time(&address, group, since);
         if now.saturating_sub(since) <= allowed {
             return;
         }
@@ -389,12 +408,17 @@ impl LivenessChecker {
     }
 
     /// Returns the extra time for an unreachable owner and for each failed attempt.
-    fn more_time(&self, address: &Address, candidate: usize, since: TrueTime) -> TrueTime {
+    fn more_time(&self, address: &Address, group: &Group, since: TrueTime) -> TrueTime {
         let was_unable = |place: &usize| self.unable[*place] >= since;
+        let was_unsound_owner = |place: &usize| {
+            let runs = self.condition.running >> place & 1 == 1;
+            let is_sound = self.condition.are_sound(group.quorum | 1 << place);
+            address.assigned[*place] >= since && runs && !is_sound
+        };
         let holder = address.holder;
         let tried = members(address.candidates)
-            .filter(|place| *place != candidate && Some(*place) != holder)
-            .filter(was_unable)
+            .filter(|place| *place != group.candidate && Some(*place) != holder)
+            .filter(|place| was_unable(place) || was_unsound_owner(place))
             .count() as u64;
 
         let detection = if holder.as_ref().is_some_and(was_unable) {
@@ -432,8 +456,7 @@ mod tests {
             able: 0b01111,
             serving: 0b01111,
             hears: [WHOLE; PLACES_MAX],
-            apart: [0; PLACES_MAX],
-            provider: true,
+            provider_failed: 0,
         }
     }
 
@@ -503,26 +526,18 @@ mod tests {
     }
 
     #[test]
-    fn a_partially_connected_node_suspends_the_rule() {
-        let mut bridged = well();
-        bridged.hears[0] = 0b00010;
-        bridged.apart[0] = 0b11100;
-        bridged.hears[1] = 0b00001;
-        bridged.apart[1] = 0b11100;
-        for place in 2..5 {
-            bridged.hears[place] = 0b11100;
-            bridged.apart[place] = 0b00011;
-        }
-        assert!(
-            broken_after(&mut liveness(), bridged, 0).is_some(),
-            "two parts, of which one is a majority"
-        );
+    fn a_partially_connected_node_excuses_nothing() {
+        let bridged = Condition {
+            hears: [0b00010, 0b00101, 0b11010, 0b10100, 0b01100],
+            ..well()
+        };
+        assert!(broken_after(&mut liveness(), bridged, 0).is_some());
 
-        bridged.hears[1] = 0b00101;
-        bridged.apart[1] = 0b11000;
-        bridged.hears[2] = 0b11110;
-        bridged.apart[2] = 0b00001;
-        assert_eq!(broken_after(&mut liveness(), bridged, 0), None);
+        let ring = Condition {
+            hears: [0b10010, 0b00101, 0b01010, 0b10100, 0b01001],
+            ..well()
+        };
+        assert_eq!(broken_after(&mut liveness(), ring, 0), None);
     }
 
     #[test]

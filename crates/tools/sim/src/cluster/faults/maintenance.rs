@@ -106,7 +106,7 @@ impl MaintenanceRun {
             }
         });
 
-        let binds_nothing = run.mistake == Some(SeededBug::KeptSocketNotBound);
+        let binds_nothing = run.enabled_bug() == Some(SeededBug::KeptSocketNotBound);
         let net = cluster.net.clone();
         let provider = cluster.provider.clone();
         let lag = draw_lag(&mut cluster);

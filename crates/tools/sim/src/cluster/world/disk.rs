@@ -108,12 +108,6 @@ impl SimDisk {
             .is_ok_and(|contents| !contents.log.is_empty() || contents.snapshot.is_some())
     }
 
-    /// Returns the mean time of a sync, which stands for the result of a node's test writes.
-    pub(crate) fn write_time(&self) -> Duration {
-        let health = self.state().health;
-        (health.sync_min + health.sync_max) / 2
-    }
-
     pub(crate) fn is_full(&self) -> bool {
         self.state().health.is_full
     }

@@ -55,6 +55,8 @@ struct Links {
     healed: Arc<Notify>,
     /// Additional delay of each message from or to a node.
     detours: BTreeMap<NodeId, TrueTime>,
+    /// Additional lost messages per thousand, from or to a node.
+    losses: BTreeMap<NodeId, u32>,
     /// Additional delay of the reports of a node.
     report_delays: BTreeMap<NodeId, Duration>,
     /// Number of snapshots that were sent into a cut link.
@@ -95,18 +97,23 @@ impl Links {
         )
     }
 
+    /// Returns the lost messages per thousand on a link.
+    fn loss(&self, from: NodeId, to: NodeId) -> u32 {
+        self.network_conditions.lost + at_ends(&self.losses, from, to).sum::<u32>()
+    }
+
+    /// Returns the additional delay of each message on a link.
+    fn detour(&self, from: NodeId, to: NodeId) -> TrueTime {
+        at_ends(&self.detours, from, to).sum()
+    }
+
     /// Draws the delay of each copy of a message. The result is empty if the message is lost.
     fn draw_delays(&mut self, from: NodeId, to: NodeId) -> Vec<Duration> {
-        if self.cut.contains(&(from, to)) || self.random.u32(..1_000) < self.network_conditions.lost
-        {
+        if self.cut.contains(&(from, to)) || self.random.u32(..1_000) < self.loss(from, to) {
             return Vec::new();
         }
         let copies = 1 + u32::from(self.random.u32(..1_000) < self.network_conditions.doubled);
-        let detours = self
-            .detours
-            .iter()
-            .filter(|(node, _)| (**node == from) != (**node == to));
-        let detour: TrueTime = detours.map(|(_, delay)| delay).sum();
+        let detour = self.detour(from, to);
         let min = self.network_conditions.delay_min + detour;
         let max = self.network_conditions.delay_max + detour;
         (0..copies)
@@ -145,6 +152,12 @@ impl Links {
     }
 }
 
+/// Returns the values of a link's two nodes. A node's messages to itself pass no link.
+fn at_ends<T>(values: &BTreeMap<NodeId, T>, from: NodeId, to: NodeId) -> impl Iterator<Item = &T> {
+    let ends = [from, to].into_iter().filter(move |_| from != to);
+    ends.filter_map(|node| values.get(&node))
+}
+
 /// The caller's response channel, consumed by the first response.
 type ResponseSlot<A> = Arc<Mutex<Option<oneshot::Sender<Result<A, TransportError>>>>>;
 
@@ -163,6 +176,7 @@ impl Net {
             random,
             healed,
             detours: BTreeMap::new(),
+            losses: BTreeMap::new(),
             report_delays: BTreeMap::new(),
             lost_snapshots: 0,
             checks: BTreeMap::new(),
@@ -245,9 +259,24 @@ impl Net {
         self.links().detours.insert(node, round_trip / 2);
     }
 
-    /// Returns the time that is added to each round trip of a node.
-    pub(crate) fn detour(&self, node: NodeId) -> TrueTime {
-        2 * self.links().detours.get(&node).copied().unwrap_or_default()
+    /// Sets how many more of a thousand messages from or to a node are lost.
+    pub(crate) fn set_loss(&self, node: NodeId, lost: u32) {
+        self.links().losses.insert(node, lost);
+    }
+
+    /// Whether a link works in both directions, with at most this round trip and this loss.
+    pub(crate) fn is_within(
+        &self,
+        [one, other]: [NodeId; 2],
+        round_trip: TrueTime,
+        lost: u32,
+    ) -> bool {
+        if !self.is_open(one, other) || self.is_refused(one, other) {
+            return false;
+        }
+        let links = self.links();
+        let one_way = links.network_conditions.delay_max + links.detour(one, other);
+        2 * one_way <= round_trip && links.loss(one, other) <= lost
     }
 
     /// Cuts or restores the link from `from` to `to`.
@@ -307,6 +336,7 @@ impl Net {
             .delay_max
             .min(links.network_conditions.delay_min + HEALTHY_SPREAD);
         links.detours.clear();
+        links.losses.clear();
         links.report_delays.clear();
         links.network_conditions.lost = 0;
         links.network_conditions.doubled = 0;

@@ -260,16 +260,6 @@ impl Node {
         matches!(&*self.process_state(), NodeProcessState::Running(running) if running.context.is_draining())
     }
 
-    /// Gives a running node the result of its disk check.
-    pub(crate) fn measure_disk(&self) {
-        if let NodeProcessState::Running(running) = &*self.process_state() {
-            running
-                .context
-                .margins
-                .set_write_time(self.id, self.disk.write_time());
-        }
-    }
-
     /// Whether a graceful shutdown has finished.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(&*self.process_state(), NodeProcessState::Ended)

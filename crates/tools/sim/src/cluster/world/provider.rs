@@ -53,15 +53,14 @@ impl ProviderBehaviour {
         restless: 0,
         twice: 0,
     };
-
-    /// Whether the provider has no random failures.
-    pub(crate) const fn is_calm(&self) -> bool {
-        self.lost + self.refused + self.fail + self.hang + self.restless + self.twice == 0
-    }
 }
 
 /// Maximum time for the provider's staff to end a hung task.
 const ENDED_BY_PEOPLE: Duration = Duration::from_secs(3);
+
+/// Time in which a working provider accepts a connection. It is half of the shortest time that a
+/// plan allows for a call.
+const CONNECT_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// Maximum duration of a console move.
 const BY_HAND_MAX: Duration = Duration::from_millis(100);
@@ -113,6 +112,8 @@ struct SimProviderState {
     /// The duration of the next task, if it must be slow.
     next_task: Option<Duration>,
     well: bool,
+    /// The last time at which the provider failed a call, or changed a route without one.
+    failed_at: TrueTime,
     random: fastrand::Rng,
     violation: Option<Violation>,
     counts: Counts,
@@ -135,6 +136,7 @@ impl SimProvider {
             away_from: BTreeSet::new(),
             next_task: None,
             well: false,
+            failed_at: 0,
             random: Executor::random(),
             violation: None,
             counts: Counts::default(),
@@ -214,6 +216,7 @@ impl SimProvider {
             let provider = self.clone();
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(Duration::from_nanos(works)).await;
+                provider.record_failure();
                 provider.task_ends(
                     &ip,
                     to.map_or(TaskEffect::RoutedElsewhere, TaskEffect::RoutedTo),
@@ -222,9 +225,18 @@ impl SimProvider {
         }
     }
 
-    /// Whether every node can reach the provider.
-    pub(crate) fn is_reached(&self) -> bool {
-        self.state().away_from.is_empty()
+    /// Returns the last time at which the provider failed, or some node could not reach it.
+    pub(crate) fn failed_at(&self) -> TrueTime {
+        let inside = self.state();
+        if inside.away_from.is_empty() {
+            inside.failed_at
+        } else {
+            Executor::now()
+        }
+    }
+
+    fn record_failure(&self) {
+        self.state().failed_at = Executor::now();
     }
 
     /// Stops all faults. Running tasks still finish.
@@ -272,6 +284,7 @@ impl SimProvider {
             random,
             counts,
             next_task,
+            failed_at,
             ..
         } = &mut *inside;
         let Some(address) = addresses.get_mut(ip) else {
@@ -280,6 +293,7 @@ impl SimProvider {
 
         let mut happens = |chance| !well && random.u32(..100) < chance;
         if happens(behaviour.refused) {
+            *failed_at = Executor::now();
             return Err(RoutedError::Refused("not now".to_owned()));
         }
         if address.tasks > 0 {
@@ -316,6 +330,7 @@ impl SimProvider {
             provider.task_ends(
                 &ip,
                 if fails || hangs {
+                    provider.record_failure();
                     TaskEffect::Nothing
                 } else {
                     TaskEffect::RoutedTo(to)
@@ -328,6 +343,7 @@ impl SimProvider {
                 let well = inside.well;
                 if !well && let Some(address) = inside.addresses.get_mut(&ip) {
                     address.route(Some(to));
+                    inside.failed_at = Executor::now();
                 }
             }
         }));
@@ -422,7 +438,10 @@ impl SimProvider {
         let mut inside = self.state();
         let lost = inside.behaviour.lost;
         let lost = !inside.well && inside.random.u32(..100) < lost;
-        inside.counts.answers_lost += u64::from(lost);
+        if lost {
+            inside.counts.answers_lost += 1;
+            inside.failed_at = Executor::now();
+        }
         lost
     }
 }
@@ -439,7 +458,12 @@ impl Api {
     /// Waits until the connection is established. A caller that gives up before then has made no
     /// call.
     async fn connect(&self) {
-        SimRuntime::sleep(self.provider.time(|behaviour| behaviour.connect_max)).await;
+        let takes = self.provider.time(|behaviour| behaviour.connect_max);
+        if takes > CONNECT_TIME_MAX {
+            self.provider.record_failure();
+        }
+
+        SimRuntime::sleep(takes).await;
         if self.provider.state().away_from.contains(&self.from) {
             std::future::pending::<()>().await;
         }
