@@ -6,9 +6,9 @@
 mod reach;
 
 use crate::evidence::view::View;
-use crate::evidence::voters::{self, VoterCount};
+use crate::evidence::voters::{self, VoterCount, VoterFault};
 use crate::moves::difference;
-use crate::report::{FaultKind, NodeReport};
+use crate::report::{FaultKind, NodeReport, report_interval};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::spec::{NodeKind, NodeSpec};
@@ -20,6 +20,9 @@ const QUARANTINE_AFTER_FAULT: Duration = Duration::from_mins(2);
 /// Time in which a node steps down only once for its descriptors. A client can cause that fault at
 /// each leader in turn.
 const DESCRIPTORS_INTERVAL: Duration = Duration::from_hours(1);
+/// Time within which all voters notice a slow disk or link that they share with the leader. Until
+/// then they only look better.
+const SHARED_FAULT_DELAY: Duration = Duration::from_secs(10);
 /// Time in which a node hands over only once in search of a standby. That standby may be no better,
 /// and its leader would then search too.
 const SEARCH_INTERVAL: Duration = Duration::from_mins(2);
@@ -105,12 +108,14 @@ fn leader_cost(view: &View<'_>, node: &NodeSpec) -> LeaderCost {
 /// Decides when the leadership moves. It remembers this node's earlier terms.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TransferPlanner {
-    /// The term of the observations in `well_since` and `own_fault_since`.
+    /// The term of the observations in `well_since`, `own_fault_since` and `unfit_since`.
     term: u64,
     /// Time since which each voter has reported without a gap or a fault, with its incarnation.
     well_since: BTreeMap<NodeId, (Incarnation, BootTime)>,
     /// Time since which this leader has had a fault.
     own_fault_since: Option<BootTime>,
+    /// Time since which this leader's commits or links have not been sound.
+    unfit_since: Option<BootTime>,
     /// Last time at which each voter had a fault.
     faulty_at: BTreeMap<NodeId, BootTime>,
     /// Time of the last attempt.
@@ -139,6 +144,10 @@ impl TransferPlanner {
             let check_at = Some(view.now + view.timing.renew / 2);
             return TransferDecision::Stay { check_at };
         }
+        if self.unfit_since.is_some() {
+            let check_at = Some(view.now + report_interval(view.timing));
+            return TransferDecision::Stay { check_at };
+        }
         self.orderly_transfer(view, me)
     }
 
@@ -159,11 +168,24 @@ impl TransferPlanner {
 
     /// Returns a transfer to a sound voter, if this leader's commits or links are not sound.
     fn step_down(&self, view: &View<'_>) -> Option<Transfer> {
-        // A fault that the node reports itself has its own pace, in `orderly_transfer`.
-        if fault_of(view, view.leader).is_some() {
+        let unfit_for = view.now.since(self.unfit_since?);
+        let fault = voters::unfit_to_lead(view, view.leader)?;
+
+        // Bad links can cost an owner its lease, and a slow disk cannot. In a hurry, a lease is
+        // enough for the other voters' pings to show whether their links are bad too.
+        let own_fault = VoterCount::of(view, view.leader)
+            .unsound
+            .remove(&view.leader);
+        let has_slow_disk = matches!(own_fault, Some(VoterFault::SlowDisk(_)));
+        let can_wait = has_slow_disk || owners_are_healthy(view);
+        let delay = if can_wait {
+            SHARED_FAULT_DELAY
+        } else {
+            view.timing.lease
+        };
+        if unfit_for < delay {
             return None;
         }
-        let fault = voters::unfit_to_lead(view, view.leader)?;
 
         // While no client suffers, only a voter that has been well for a while will do. Otherwise a
         // network at the limit would pass the leadership around.
@@ -171,7 +193,6 @@ impl TransferPlanner {
             self.eligible_at(view, node)
                 .is_some_and(|at| view.now >= at)
         };
-        let can_wait = owners_are_healthy(view);
         let best = view
             .voters()
             .filter(|node| can_take_over(view, node.id) && (is_proven(node.id) || !can_wait))
@@ -282,9 +303,14 @@ impl TransferPlanner {
         if self.term != view.leader_term.term {
             self.term = view.leader_term.term;
             self.own_fault_since = None;
+            self.unfit_since = None;
             self.well_since.clear();
         }
         self.own_fault_since = fault_of(view, me).map(|_| self.own_fault_since.unwrap_or(view.now));
+
+        // A fault that the node reports itself has its own pace, in `orderly_transfer`.
+        let is_unfit = self.own_fault_since.is_none() && voters::unfit_to_lead(view, me).is_some();
+        self.unfit_since = is_unfit.then(|| self.unfit_since.unwrap_or(view.now));
 
         for voter in view.voters() {
             let Some(report) = view.contact(voter.id).heard() else {

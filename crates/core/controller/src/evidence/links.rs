@@ -91,8 +91,9 @@ pub(crate) fn is_in_black_hole(view: &View<'_>, voter: NodeId) -> bool {
 /// Whether the pings or the link checks locate a loss of packets at a voter.
 pub(crate) fn loses_packets(view: &View<'_>, voter: NodeId) -> bool {
     is_located_at(view, voter, |one, other| {
-        loses_large_packets(view, one, other)
-            || fault(view, one, other) == Some(LinkFault::Unsteady)
+        let fault = fault(view, one, other);
+        let loses_pings = matches!(fault, Some(LinkFault::Unsteady | LinkFault::Unanswered));
+        loses_pings || loses_large_packets(view, one, other)
     })
 }
 

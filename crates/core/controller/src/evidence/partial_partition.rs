@@ -31,18 +31,13 @@ pub(crate) fn around(view: &View<'_>, node: NodeId) -> Option<PartialPartition> 
         return None;
     }
 
-    owned_addresses(view, node).next()?;
-    let is_routed = owned_addresses(view, node).any(|ip| ip.provider.is_routed());
     let silent_since = silence_began_by(view, node);
-    let deadline = if is_routed {
-        silent_since + view.timing.detection_time()
-    } else {
-        silent_since + 2 * view.timing.lease
-    };
+    let shared_deadline = silent_since + 2 * view.timing.lease;
+    let routed_deadline = silent_since + view.timing.detection_time();
 
     // A node that only answers pings would send the leadership in circles.
     let answers_leader = links::is_answered_after(view, view.leader, node, silent_since);
-    if view.now >= deadline || answers_leader {
+    if view.now >= routed_deadline || answers_leader {
         return None;
     }
 
@@ -56,7 +51,15 @@ pub(crate) fn around(view: &View<'_>, node: NodeId) -> Option<PartialPartition> 
         return None;
     }
 
-    Some(PartialPartition {
+    // This comes last, because it reads all addresses.
+    owned_addresses(view, node).next()?;
+    let is_routed = owned_addresses(view, node).any(|ip| ip.provider.is_routed());
+    let deadline = if is_routed {
+        routed_deadline
+    } else {
+        shared_deadline
+    };
+    (view.now < deadline).then(|| PartialPartition {
         delays_failover: is_routed || !bridges.is_empty(),
         bridges,
         deadline,
@@ -80,13 +83,9 @@ pub(crate) fn bridges_to(view: &View<'_>, node: NodeId) -> Vec<NodeId> {
 fn silence_began_by(view: &View<'_>, node: NodeId) -> BootTime {
     let term = view.leader_term;
     let reported_at = term.reports.latest(node).map_or(term.elected_at, |it| it.0);
-    let renewals = owned_addresses(view, node).filter_map(|ip| {
-        let token = view.owner(&ip.name)?.token;
-        term.lease_manager.last_renewal(&ip.name, token)
-    });
-    renewals
-        .map(|renewed_at| renewed_at + view.timing.renew)
-        .fold(reported_at + report_interval(view.timing), BootTime::max)
+    let report_due = reported_at + report_interval(view.timing);
+    let renewed_at = term.lease_manager.last_renewal_of(node);
+    renewed_at.map_or(report_due, |at| report_due.max(at + view.timing.renew))
 }
 
 /// Returns the addresses that a node owns, and that a failover could take from it.

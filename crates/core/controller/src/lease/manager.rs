@@ -30,6 +30,8 @@ pub(crate) struct LeaseManager {
     waiting: Vec<(CallId, Renewal)>,
     round: Option<QuorumRound>,
     addresses: BTreeMap<FloatingIpName, AddressLeases>,
+    /// Arrival time of each owner's last renewal, for any address.
+    last_renewals: BTreeMap<NodeId, BootTime>,
 }
 
 #[derive(Debug, Clone)]
@@ -106,6 +108,7 @@ impl LeaseManager {
             waiting: Vec::new(),
             round: None,
             addresses: BTreeMap::new(),
+            last_renewals: BTreeMap::new(),
         };
         lease_manager.extend_wait(bound);
         lease_manager
@@ -168,6 +171,7 @@ impl LeaseManager {
         }
 
         leases.last_renewal = Some((renewal.token, now));
+        self.last_renewals.insert(renewal.node, now);
         let was_granted = leases
             .grant
             .is_some_and(|grant| grant.token == renewal.token);
@@ -402,10 +406,9 @@ impl LeaseManager {
         (grant.token == token).then_some(grant.at)
     }
 
-    /// Returns the arrival time of the last renewal for the token in this term.
-    pub(crate) fn last_renewal(&self, ip: &FloatingIpName, token: Token) -> Option<BootTime> {
-        let (renewed, arrived) = self.addresses.get(ip)?.last_renewal?;
-        (renewed == token).then_some(arrived)
+    /// Returns the arrival time of a node's last renewal in this term.
+    pub(crate) fn last_renewal_of(&self, node: NodeId) -> Option<BootTime> {
+        self.last_renewals.get(&node).copied()
     }
 
     /// Returns the time at which every lease has expired on every clock within the drift bound,
@@ -455,7 +458,9 @@ impl LeaseManager {
         {
             silent_at = silent_at.max(grant.ended);
         }
-        if let Some(arrived) = self.last_renewal(ip, owner.token) {
+        if let Some((token, arrived)) = leases.last_renewal
+            && token == owner.token
+        {
             silent_at = silent_at.max(arrived + timing.lease);
         }
         silent_at

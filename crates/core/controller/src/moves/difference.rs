@@ -9,6 +9,7 @@ use crate::evidence::routes;
 use crate::evidence::view::View;
 use crate::report::PathFault;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::Duration;
 use twinsite_model::released_text;
 use twinsite_model::spec::FloatingIpSpec;
@@ -125,21 +126,44 @@ pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceT
         }
     }
 
-    // A difference that is neither seen nor refuted keeps its time, for as long as the long delay.
     for (&(evidence, node), timer) in before.into_iter().flatten() {
-        let paused_at = timer.paused_at.unwrap_or(view.now);
-        let is_recent = view.now.since(paused_at) < view.timing.detection_time();
-        if is_recent && !is_refuted(view, ip, owner, evidence, node) {
-            timers.entry((evidence, node)).or_insert(DifferenceTimer {
-                paused_at: Some(paused_at),
-                ..*timer
-            });
+        if let Entry::Vacant(unseen) = timers.entry((evidence, node))
+            && let Some(timer) = timer_without_evidence(view, ip, owner, (evidence, node), *timer)
+        {
+            unseen.insert(timer);
         }
     }
 
     (!timers.is_empty()).then_some(DifferenceTimers {
         token: owner.token,
         timers,
+    })
+}
+
+/// Returns the timer of a difference that the reports do not show now; `None` if it has ended. Unless
+/// it is refuted, it keeps its time for as long as the long delay.
+fn timer_without_evidence(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    owner: &Owner,
+    (evidence, candidate): (Evidence, NodeId),
+    timer: DifferenceTimer,
+) -> Option<DifferenceTimer> {
+    // A loss of packets also hits the owner's reports, and a lossy path passes some probes in a
+    // row. So no report refutes it, and its time runs on until a large probe is good again.
+    if evidence == Evidence::Loss {
+        if timer.paused_at.is_none() && Outside::of(view, ip).doubts_large_packets() {
+            return Some(timer);
+        }
+    } else if is_refuted(view, ip, owner, evidence, candidate) {
+        return None;
+    }
+
+    let paused_at = timer.paused_at.unwrap_or(view.now);
+    let is_recent = view.now.since(paused_at) < view.timing.detection_time();
+    is_recent.then_some(DifferenceTimer {
+        paused_at: Some(paused_at),
+        ..timer
     })
 }
 
@@ -151,10 +175,6 @@ fn is_refuted(
     evidence: Evidence,
     candidate: NodeId,
 ) -> bool {
-    // A lossy path also passes some probes in a row.
-    if evidence == Evidence::Loss {
-        return false;
-    }
     if !is_held(view, ip, owner) || !view.contact(candidate).is_heard() {
         return false;
     }

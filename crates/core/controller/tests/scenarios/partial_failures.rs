@@ -282,6 +282,16 @@ fn a_loss_adds_up_despite_missing_reports_and_lucky_probes() {
 }
 
 #[test]
+fn a_loss_is_timed_while_the_owners_reports_are_lost_too() {
+    let mut cluster = cluster(|_| {});
+    cluster.network.lossy.insert(GRA_1);
+    cluster.run(SECOND / 4);
+    let later = cluster.now + 2 * SECOND;
+    cluster.reports_from.insert(GRA_1, later);
+    assert!(time_to_move(&mut cluster) < SECOND * 5 / 2);
+}
+
+#[test]
 fn brief_losses_far_apart_move_nothing() {
     let mut cluster = cluster(|_| {});
     for _ in 0..5 {

@@ -567,6 +567,8 @@ const fn name(injected_fault: ClusterFault) -> Option<&'static str> {
         ClusterFault::Withdrawal => "withdrawals",
         ClusterFault::FlippedBit => "flipped bits",
         ClusterFault::TouchedFile => "announced files that were touched",
+        // Only the plan for a seeded bug has this fault.
+        ClusterFault::Obstacle(Obstacle::AddressRejected) => return None,
         ClusterFault::Obstacle(obstacle) => obstacle.name(),
         ClusterFault::Partial(which) => which.name(),
         ClusterFault::RedisEmptied => "Redis servers that lost everything",

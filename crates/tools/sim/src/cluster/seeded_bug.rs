@@ -72,6 +72,14 @@ impl SeededBug {
         )
     }
 
+    /// Whether the bug can only appear in a race at the end of a drain.
+    pub(super) const fn is_about_drains(self) -> bool {
+        matches!(
+            self,
+            Self::Rule(DisabledRule::NewOwnerDrains | DisabledRule::LastConnectionsUnconfirmed)
+        )
+    }
+
     /// Whether the bug can only appear with a second entrance.
     pub(super) const fn is_about_entrances(self) -> bool {
         matches!(
@@ -89,16 +97,6 @@ impl SeededBug {
         matches!(
             self,
             Self::Rule(DisabledRule::WriterNotWaitedFor | DisabledRule::WriterRivalIgnored)
-        )
-    }
-
-    /// Whether the bug can only appear with lasting faults beside a sound majority.
-    pub(super) const fn is_about_minorities(self) -> bool {
-        matches!(
-            self,
-            Self::Rule(
-                DisabledRule::LeaderWithoutQuorumSpeaks | DisabledRule::OwnerBehindBridgeReplaced
-            )
         )
     }
 

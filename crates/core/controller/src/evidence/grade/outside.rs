@@ -568,6 +568,11 @@ impl<'a> Outside<'a> {
         flaw.evidence.is_from_observers() && self.has_traffic(probe, RELEVANT_TRAFFIC_AGE_MAX)
     }
 
+    /// Whether observers report, and the large probes of none of them are good.
+    pub(crate) fn doubts_large_packets(&self) -> bool {
+        !self.observers.is_empty() && self.reached_from(Probe::Large).is_none()
+    }
+
     /// Whether any observer or client reaches the owner.
     pub(crate) fn is_reached(&self) -> bool {
         self.port_probes()

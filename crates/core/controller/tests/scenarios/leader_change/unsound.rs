@@ -66,13 +66,25 @@ const FAULTS_OF_SBG: [fn(&mut NodeReport); 4] = [
 ];
 
 #[test]
-fn an_unsound_leader_steps_down_at_once() {
+fn an_unsound_leader_steps_down() {
     for fault in FAULTS_OF_SBG {
         let mut cluster = led_by(SBG_1, None);
-        assert_eq!(target_within(&mut cluster, 6 * SECOND), None);
         cluster.adjust_report = fault;
-        assert_eq!(target_within(&mut cluster, SECOND), Some(WITNESS));
+        assert_eq!(target_within(&mut cluster, 11 * SECOND), Some(WITNESS));
     }
+}
+
+#[test]
+fn a_leader_stays_if_the_others_notice_the_same_slow_disk_later() {
+    let mut cluster = led_by(SBG_1, None);
+    cluster.run(6 * SECOND);
+    cluster.adjust_report = FAULTS_OF_SBG[3];
+    assert_eq!(target_within(&mut cluster, 6 * SECOND), None);
+
+    cluster.adjust_report = |report| {
+        report.round_trips.insert(report.node, SLOW);
+    };
+    assert_eq!(target_within(&mut cluster, 6 * SECOND), None);
 }
 
 #[test]

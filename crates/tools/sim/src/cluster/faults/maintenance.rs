@@ -47,6 +47,9 @@ struct MaintenanceRun {
     patience: TrueTime,
     /// Whether the provider has been slower than the timeout. That takes long, so it happens once.
     was_slow: bool,
+    /// Whether every episode is a pair of moves without a fault. Some seeded bugs rarely show
+    /// otherwise.
+    has_only_double_moves: bool,
 }
 
 /// Executes the seed's run of this kind, if it has one.
@@ -128,6 +131,7 @@ impl MaintenanceRun {
             stopped: None,
             patience,
             was_slow: false,
+            has_only_double_moves: run.mistake.is_some_and(SeededBug::is_about_drains),
         }
     }
 
@@ -135,7 +139,7 @@ impl MaintenanceRun {
         self.clients().add();
         self.settle();
         let resets = self.clients().resets.len();
-        let has_fault = self.cluster.random.u32(..3) > 0;
+        let has_fault = self.cluster.random.u32(..3) > 0 && !self.has_only_double_moves;
         let ips = &self.cluster.plan.spec.floating_ips;
         let ip = ips[self.cluster.random.usize(..ips.len())].name.clone();
         let owner = self
@@ -146,7 +150,7 @@ impl MaintenanceRun {
             return;
         };
 
-        if self.cluster.random.u32(..3) == 0 {
+        if self.cluster.random.u32(..3) == 0 && !self.has_only_double_moves {
             self.reload(owner, has_fault);
         } else {
             self.switch_over(&ip, owner, has_fault);
@@ -196,7 +200,7 @@ impl MaintenanceRun {
             self.was_slow = true;
         }
 
-        let moves = if self.cluster.random.u32(..3) == 0 {
+        let moves = if self.cluster.random.u32(..3) == 0 || self.has_only_double_moves {
             2
         } else {
             1

@@ -12,6 +12,7 @@ use crate::cluster::pending::FaultRepair;
 use crate::cluster::plan::{Plan, route_at_provider};
 use crate::cluster::report::{Run, SeedReport};
 use crate::cluster::run_seed::SimulationRun;
+use crate::cluster::seeded_bug::SeededBug;
 use crate::cluster::world::streams::Streams;
 use crate::runtime::{Executor, spawn};
 use crate::violation::Rule;
@@ -19,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
-use twinsite_model::{FloatingIpName, Profile};
+use twinsite_model::{DisabledRule, FloatingIpName, Profile};
 
 /// The IDs of one node at each site and the witness, and those of two nodes at each site and the
 /// witness. The first node gets the address.
@@ -28,6 +29,8 @@ const FIVE_VOTERS: &[u64] = &[1, 2, 3, 4, 5];
 
 /// One seed in this many has such a run.
 const SEEDS_PER_RUN: u64 = 2;
+/// The round trip between near nodes. It also covers a commit.
+const NEAR: Duration = Duration::from_millis(4);
 /// Time in which the nodes measure their links and probe the address for the first time.
 const FIRST_MEASUREMENTS: TrueTime = 5_000 * MS;
 
@@ -55,6 +58,8 @@ struct Case {
     is_routed: bool,
     /// The node that leads when the faults begin.
     leader: usize,
+    /// The longest round trip on a link without a fault.
+    round_trip: Duration,
     /// Whether all links lose as many packets as a sound link may.
     has_lossy_network: bool,
     impairments: Vec<(usize, Impairment)>,
@@ -62,15 +67,49 @@ struct Case {
 
 /// Executes the seed's run with a random majority, if it has one.
 pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
-    let applies = match run.mistake {
-        Some(mistake) => mistake.is_about_minorities(),
-        None => run.seed.is_multiple_of(SEEDS_PER_RUN),
+    let case = match run.mistake {
+        Some(bug) => Case::exposing(bug)?,
+        None if run.seed.is_multiple_of(SEEDS_PER_RUN) => {
+            Case::draw(&mut fastrand::Rng::with_seed(run.seed.rotate_left(17)))
+        }
+        None => return None,
     };
-    let mut random = fastrand::Rng::with_seed(run.seed.rotate_left(17));
-    applies.then(|| Case::draw(&mut random).execute(run))
+    Some(case.execute(run))
 }
 
 impl Case {
+    /// Returns near voters with `wan` and no fault. The first node of the second site leads.
+    fn healthy(voters: &'static [u64]) -> Self {
+        Self {
+            voters,
+            profile: Profile::Wan,
+            is_routed: false,
+            leader: voters.len() / 2,
+            round_trip: NEAR,
+            has_lossy_network: false,
+            impairments: Vec::new(),
+        }
+    }
+
+    /// Returns the case that shows a seeded bug, if the bug needs one.
+    fn exposing(bug: SeededBug) -> Option<Self> {
+        use Impairment::{CutTo, PowerLoss};
+
+        match bug {
+            // The leader keeps only the witness, without which the first site has no majority.
+            SeededBug::Rule(DisabledRule::LeaderWithoutQuorumSpeaks) => Some(Self {
+                impairments: vec![(3, PowerLoss), (2, CutTo(0)), (2, CutTo(1))],
+                ..Self::healthy(FIVE_VOTERS)
+            }),
+            SeededBug::Rule(DisabledRule::OwnerBehindBridgeReplaced) => Some(Self {
+                is_routed: true,
+                impairments: vec![(0, CutTo(1)), (1, CutTo(0))],
+                ..Self::healthy(THREE_VOTERS)
+            }),
+            _ => None,
+        }
+    }
+
     /// Draws a majority, and any faults for the other nodes.
     fn draw(random: &mut fastrand::Rng) -> Self {
         let voters = [THREE_VOTERS, FIVE_VOTERS][random.usize(..2)];
@@ -94,13 +133,20 @@ impl Case {
         } else {
             random.usize(..voters.len())
         };
+        // One retransmission takes most of the lease of `lan`, so its links must lose nothing.
+        let has_lossy_network = profile != Profile::Lan && random.u32(..3) == 0;
+        let round_trip_max = if has_lossy_network {
+            heartbeat / 3
+        } else {
+            heartbeat.saturating_sub(NEAR)
+        };
         Self {
             voters,
             profile,
+            round_trip: round_trip_max.mul_f64(random.f64()).max(NEAR),
             is_routed: random.bool(),
             leader,
-            // One retransmission takes most of the lease of `lan`, so its links must lose nothing.
-            has_lossy_network: profile != Profile::Lan && random.u32(..3) == 0,
+            has_lossy_network,
             impairments,
         }
     }
@@ -166,12 +212,17 @@ impl Case {
         let mut plan = Plan::fixed(self.voters);
         // No fault is repaired while a plan has a lasting one, of whatever kind.
         plan.lasting = Some(ClusterFault::Split);
+        let delays = &mut plan.network_conditions;
+        delays.delay_max = nanos(self.round_trip) / 2;
+        delays.delay_min = delays.delay_max - MS;
 
         let spec = Arc::make_mut(&mut plan.spec);
         spec.profile = self.profile;
         if self.is_routed {
             route_at_provider(spec, 0);
-            spec.timing.provider_call = Some(HumanDuration(Duration::from_secs(1)));
+            // The time of a call includes its confirmation by a quorum.
+            let call = Duration::from_secs(1) + 3 * self.round_trip.saturating_sub(NEAR);
+            spec.timing.provider_call = Some(HumanDuration(call));
         }
         plan
     }
@@ -186,9 +237,11 @@ impl SimulationRun {
         self.run_until(FIRST_MEASUREMENTS, |_| false);
 
         let id = self.nodes[leader].id;
-        if let Some((raft, _, process)) = self.some_leader() {
+        if let Some((raft, _, process)) = self.some_leader()
+            && raft.node() != id
+        {
             drop(spawn(process, async move {
-                drop(raft.transfer_leadership(id).await);
+                drop(raft.transfer_leadership_to_distant(id).await);
             }));
         }
         self.run_until(nanos(self.plan.spec.timing().lease), |_| false);
@@ -286,17 +339,6 @@ impl SimulationRun {
 mod tests {
     use super::*;
 
-    fn quiet_case(profile: Profile) -> Case {
-        Case {
-            voters: THREE_VOTERS,
-            profile,
-            is_routed: false,
-            leader: 1,
-            has_lossy_network: false,
-            impairments: Vec::new(),
-        }
-    }
-
     /// Returns the number of disconnections in a case that must violate no rule.
     fn disconnections(case: &Case) -> u64 {
         let report = case.execute(&Run::of(1));
@@ -309,7 +351,7 @@ mod tests {
     fn a_loss_of_two_percent_disconnects_no_client() {
         let case = Case {
             has_lossy_network: true,
-            ..quiet_case(Profile::Wan)
+            ..Case::healthy(THREE_VOTERS)
         };
         assert_eq!(disconnections(&case), 0);
     }
@@ -324,7 +366,7 @@ mod tests {
         ] {
             let case = Case {
                 impairments: vec![(1, impairment)],
-                ..quiet_case(Profile::Wan)
+                ..Case::healthy(THREE_VOTERS)
             };
             assert_eq!(disconnections(&case), 0, "{impairment:?}");
         }
@@ -334,7 +376,7 @@ mod tests {
     fn a_cut_between_the_sites_disconnects_no_client() {
         let case = Case {
             impairments: vec![(0, Impairment::CutTo(1)), (1, Impairment::CutTo(0))],
-            ..quiet_case(Profile::Wan)
+            ..Case::healthy(THREE_VOTERS)
         };
         assert_eq!(disconnections(&case), 0);
     }

@@ -4,7 +4,6 @@ use super::{Case, FIVE_VOTERS, Impairment, THREE_VOTERS};
 use crate::cluster::report::{Run, SeedReport};
 use std::collections::BTreeSet;
 use std::fmt;
-use twinsite_model::Profile;
 
 /// A cut link, as the indexes of its sender and its receiver.
 type Link = (usize, usize);
@@ -62,12 +61,10 @@ pub fn cut_cases() -> Vec<CutCase> {
         let impairments = cut.iter().map(|(from, to)| (*from, Impairment::CutTo(*to)));
         cases.extend([false, true].map(|is_routed| {
             CutCase(Case {
-                voters,
-                profile: Profile::Wan,
                 is_routed,
                 leader,
-                has_lossy_network: false,
                 impairments: impairments.clone().collect(),
+                ..Case::healthy(voters)
             })
         }));
     }
