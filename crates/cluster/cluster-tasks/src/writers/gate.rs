@@ -60,6 +60,9 @@ pub(super) struct WriterGate {
     started_at: BootTime,
     reviewed_at: BootTime,
     sole: BTreeMap<RouteName, SolePrimary>,
+    /// The last sole primary of each route that was not the cluster's choice, and when it last was
+    /// so. A node without a permit may be using that server.
+    rivals: BTreeMap<RouteName, (UpstreamName, BootTime)>,
 }
 
 impl WriterGate {
@@ -69,6 +72,7 @@ impl WriterGate {
             started_at: now,
             reviewed_at: now,
             sole: BTreeMap::new(),
+            rivals: BTreeMap::new(),
         }
     }
 
@@ -101,6 +105,7 @@ impl WriterGate {
         }
 
         self.sole.retain(|route, _| orders.contains_key(route));
+        self.rivals.retain(|_, (_, at)| now < *at + WRITER_PERMIT);
         self.reviewed_at = now;
         orders
     }
@@ -125,6 +130,11 @@ impl WriterGate {
             return;
         };
 
+        if chosen.is_some_and(|chosen| *chosen != upstream) {
+            let rival = (upstream.clone(), now);
+            self.rivals.insert(route.name.clone(), rival);
+        }
+
         let has_stalled = now.since(self.reviewed_at) > STALL_MIN;
         let unbroken = before.filter(|sole| sole.upstream == upstream && !has_stalled);
         let since = unbroken.map_or(now, |sole| sole.since);
@@ -141,8 +151,11 @@ impl WriterGate {
     ) -> NewClients {
         let sole = self.sole.get(&route.name);
         let target = if let Some(end) = self.permit_end(now) {
+            // A writer may take its role back before the cluster has replaced it. Nodes without a
+            // permit need time to notice that, and to leave the rival.
+            let rival = self.rivals.get(&route.name).map(|(rival, _)| rival);
             choice
-                .filter(|it| it.is_active)
+                .filter(|it| it.is_active && rival.is_none_or(|rival| rival == it.upstream))
                 .map(|it| (it.upstream, end))
         } else {
             // After this time, the other nodes have left any server that passed earlier.

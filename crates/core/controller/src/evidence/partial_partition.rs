@@ -59,7 +59,7 @@ pub(crate) fn around(view: &View<'_>, node: NodeId) -> Option<PartialPartition> 
     } else {
         shared_deadline
     };
-    (view.now < deadline).then(|| PartialPartition {
+    (view.now < deadline).then_some(PartialPartition {
         delays_failover: is_routed || !bridges.is_empty(),
         bridges,
         deadline,

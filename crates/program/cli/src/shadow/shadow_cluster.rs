@@ -223,7 +223,7 @@ impl ShadowCluster {
                     self.pending_events.push(ShadowEvent::Notice(notice));
                 }
                 Output::Effect(ControllerEffect::TransferLeadership { to, .. }) => {
-                    successor = Some(to)
+                    successor = Some(to);
                 }
                 Output::Effect(ControllerEffect::AnswerRenewal {
                     answer: RenewalAnswer::Granted { .. },

@@ -561,14 +561,14 @@ const fn name(injected_fault: ClusterFault) -> Option<&'static str> {
         ClusterFault::Disaster => "disasters that were near",
         ClusterFault::Upstreams => "upstreams that changed",
         ClusterFault::ProviderAway => "providers that nobody reached",
-        // counted in `moved_by_hand`, which has other callers too
-        ClusterFault::MovedByHand => return None,
+        // `moved_by_hand` counts its moves itself. Only a seeded bug's plan has a rejected address.
+        ClusterFault::MovedByHand | ClusterFault::Obstacle(Obstacle::AddressRejected) => {
+            return None;
+        }
         ClusterFault::Upgrade => "upgrades",
         ClusterFault::Withdrawal => "withdrawals",
         ClusterFault::FlippedBit => "flipped bits",
         ClusterFault::TouchedFile => "announced files that were touched",
-        // Only the plan for a seeded bug has this fault.
-        ClusterFault::Obstacle(Obstacle::AddressRejected) => return None,
         ClusterFault::Obstacle(obstacle) => obstacle.name(),
         ClusterFault::Partial(which) => which.name(),
         ClusterFault::RedisEmptied => "Redis servers that lost everything",

@@ -13,7 +13,7 @@ const END_TO_END: &str = "twinsite-tests";
 /// Every selection builds this package. The dependencies then have the demo's features, and are not
 /// built again.
 const PROGRAM: &str = "twinsite";
-/// The sample leaves out the tests of the simulation itself, which compute for many minutes.
+/// The sample has only some cuts of this package. Its other tests compute for many minutes.
 const SIMULATION: &str = "twinsite-sim";
 /// The packages of which `cargo test` ignores some tests: slow scenarios, and tests that run cargo.
 const PARTLY_IGNORED: [&str; 2] = ["twinsite-controller", env!("CARGO_PKG_NAME")];
@@ -77,6 +77,8 @@ impl Selection {
     pub fn sample(workspace: &Workspace) -> Self {
         let mut selection = Self::default();
         selection.add_end_to_end("*::sample");
+        selection.packages.insert(SIMULATION.to_owned());
+        selection.filters.push("binary(cuts)".to_owned());
         for package in PARTLY_IGNORED {
             selection.add_package(package);
         }

@@ -102,6 +102,18 @@ fn own_probes_can_veto_the_writer_but_choose_no_other() {
 }
 
 #[test]
+fn a_writer_that_returns_waits_until_isolated_nodes_have_left_its_rival() {
+    let mut node = Node::new(true);
+    node.after(5, [Denied, Primary]);
+    assert_eq!(node.after(2, [Primary; 2]), "Wait -b:1");
+    assert_eq!(node.after(2, [Primary; 2]), "a -b:1");
+
+    // Without a rival, no node can have gone elsewhere.
+    node.after(5, [Denied, Denied]);
+    assert_eq!(node.after(1, [Primary, Denied]), "a -b:1");
+}
+
+#[test]
 fn without_a_quorum_a_sole_primary_is_never_interrupted() {
     let mut node = Node::cut_off([Primary, Denied]);
     for _ in 0..20 {

@@ -177,6 +177,12 @@ impl EntranceRun {
             // Any other leader hears only its own side, and cannot send the order. The comparison
             // of the layouts judges that case.
             self.wait(self.long_delay + ALLOWANCE, |_| false);
+
+            // That leader may have handed over to the witness, whose order must not be in flight
+            // at the repair.
+            if witness_leads(self) {
+                self.wait(self.long_delay + ALLOWANCE, Self::is_closed);
+            }
             return;
         }
 

@@ -107,7 +107,7 @@ mod tests {
     fn the_swap_of_the_twins_is_the_only_reduction() {
         let of_three = 64 * 3;
         // A swap leaves 128 sets and three places of the leader as they are.
-        let of_five = (1_024 * 5 + 128 * 3) / 2;
+        let of_five = 1_024 * 5 / 2 + 128 * 3 / 2;
         assert_eq!(cut_cases().len(), 2 * (of_three + of_five));
     }
 }
