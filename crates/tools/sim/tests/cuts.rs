@@ -1,5 +1,5 @@
-//! Cuts the links between the voters in every possible way. The acceptance runs all cases, and
-//! other runs a sample.
+//! Cuts the links between the voters in every possible way. The long acceptance sets
+//! `TWINSITE_ALL_CUTS`, which selects all cases. Other runs take a sample.
 //!
 //! `TWINSITE_CUT` selects one case by its number, and prints its timeline.
 
@@ -14,7 +14,7 @@ fn every_cut_leaves_a_sound_majority_serving_and_its_owner_alone() {
     let selected: Option<u64> = std::env::var("TWINSITE_CUT")
         .ok()
         .map(|it| it.parse().unwrap());
-    let step = if selected.is_some() || twinsite_test_support::is_strict() {
+    let step = if selected.is_some() || std::env::var_os("TWINSITE_ALL_CUTS").is_some() {
         1
     } else {
         SAMPLE_STEP

@@ -2,6 +2,7 @@
 
 use super::harness::{Cluster, timing};
 use tokio::time::Instant;
+use twinsite_model::NodeId;
 
 #[tokio::test(start_paused = true)]
 async fn voters_with_slow_disks_elect_a_leader_and_commit() {
@@ -11,6 +12,11 @@ async fn voters_with_slow_disks_elect_a_leader_and_commit() {
             cluster.propose("before").await;
             cluster.wait_applied_on_all("before").await;
             let leader = cluster.leader().await.node().0;
+
+            let order: Vec<_> = (1..=size).map(NodeId).collect();
+            for node in cluster.nodes.values() {
+                node.set_election_order(&order);
+            }
 
             let slow = cluster.others(leader).into_iter().take(slow_count);
             let commit_time = timing().election_max * 3 / 4;

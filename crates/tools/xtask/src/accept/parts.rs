@@ -317,7 +317,10 @@ fn crate_tests(counts: Counts) -> Vec<Job> {
 }
 
 fn simulation(counts: Counts) -> Vec<Job> {
-    let mut tests = strict_tests("controller and simulation", SIMULATED, 55);
+    let mut tests = strict_tests("controller and simulation", SIMULATED, counts.pick(13, 55));
+    tests
+        .command
+        .envs(counts.pick(None, Some(("TWINSITE_ALL_CUTS", "1"))));
     // No test here measures real time, so they can share the machine.
     tests.command.arg("--test-threads=6");
     let minutes = counts.pick(5, 60);
