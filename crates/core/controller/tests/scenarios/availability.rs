@@ -57,6 +57,7 @@ fn first_placement_waits_a_bounded_time_for_readiness() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn an_address_no_node_can_hold_is_retried_with_back_off() {
     let mut cluster = Cluster::new(|_| {});
     let before = cluster.core.state.history.len();
@@ -161,6 +162,7 @@ fn an_address_leaves_an_owner_with_an_expired_certificate() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn leadership_stays_while_an_address_is_unreachable() {
     let mut cluster = Cluster::new(|_| {});
     cluster.run(6 * SECOND);

@@ -126,6 +126,7 @@ fn takeover_after_a_shorter_lease(after: Duration) -> (Duration, Duration) {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_new_leader_waits_for_a_longer_lease_only_while_it_may_run() {
     for after in (0..3_000).step_by(250).map(Duration::from_millis) {
         let (since_grant, _) = takeover_after_a_shorter_lease(after);

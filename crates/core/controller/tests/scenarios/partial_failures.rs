@@ -321,6 +321,7 @@ fn the_link_checks_locate_the_loss_that_the_only_observer_sees() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_move_that_restored_the_service_uses_up_no_attempt() {
     let mut cluster = routed();
     for _ in 0..2 {
@@ -331,6 +332,7 @@ fn a_move_that_restored_the_service_uses_up_no_attempt() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_fault_that_follows_a_routed_address_uses_up_the_attempt() {
     let mut cluster = routed();
     cluster.network.dropped.insert(GRA_1);

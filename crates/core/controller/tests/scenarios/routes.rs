@@ -162,6 +162,7 @@ fn a_move_gives_up_a_route_only_to_regain_more() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_standby_without_one_route_replaces_an_owner_with_a_closed_port() {
     let mut cluster = three_routes();
     cluster.sick.insert("db-sbg".to_owned());
@@ -252,6 +253,7 @@ fn served_clients_outweigh_failing_probes() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_trial_that_points_a_route_at_a_dead_upstream_is_undone() {
     for reply in [ProbeReply::Unreached, ProbeReply::Rejection(400)] {
         let mut cluster = three_routes();

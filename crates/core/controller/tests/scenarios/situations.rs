@@ -286,6 +286,7 @@ fn block_upstreams(cluster: &mut Cluster, node: NodeId) {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_fault_that_follows_the_owner_moves_the_address_ever_less() {
     let mut cluster = cluster();
     let moves = follow_owner(&mut cluster, 1_300, block_upstreams);

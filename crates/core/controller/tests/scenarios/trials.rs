@@ -43,6 +43,7 @@ fn fail_all_upstreams(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn a_bad_change_is_undone_once_also_by_the_next_leader() {
     let (mut cluster, former) = on_trial(|spec| with_port(spec, "3444"));
     fail_all_upstreams(&mut cluster);
@@ -130,6 +131,7 @@ fn the_next_leader_undoes_a_working_change_unless_it_is_confirmed() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn no_trial_passes_beside_an_older_failure_that_it_could_cause() {
     let (mut cluster, _) = on_trial(|spec| with_port(spec, "3444"));
     cluster.run(70 * SECOND);
@@ -200,6 +202,7 @@ fn a_repair_is_not_blamed_for_a_later_failure() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn neither_a_passed_change_nor_a_rollback_is_blamed_for_a_late_fault_of_the_nodes() {
     for is_rolled_back in [false, true] {
         let (mut cluster, former) = on_trial(|mut spec| {

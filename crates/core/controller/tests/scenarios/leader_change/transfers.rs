@@ -194,6 +194,7 @@ fn leadership_waits_for_a_node_that_has_just_returned() {
 }
 
 #[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
 fn leadership_returns_only_long_after_a_fault() {
     let mut scenario = Scenario::led_by(WITNESS);
     scenario.cluster.silent.insert(SBG_2);
