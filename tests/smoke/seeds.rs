@@ -15,12 +15,18 @@ fn assert_no_rule_is_broken(seeds: impl Iterator<Item = u64>) {
 }
 
 #[test]
-fn the_first_six_seeds_break_no_rule() {
-    assert_no_rule_is_broken(1..=6);
+fn the_first_three_seeds_break_no_rule() {
+    assert_no_rule_is_broken(1..=3);
 }
 
 #[test]
-fn the_next_six_seeds_break_no_rule() {
+fn the_next_three_seeds_break_no_rule() {
+    assert_no_rule_is_broken(4..=6);
+}
+
+#[test]
+#[ignore = "slow; `cargo xtask test` runs it"]
+fn six_further_seeds_break_no_rule() {
     assert_no_rule_is_broken(7..=12);
 }
 

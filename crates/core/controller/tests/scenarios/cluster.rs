@@ -23,8 +23,10 @@ use twinsite_model::{
 
 /// Length of one time step.
 const STEP: Duration = Duration::from_millis(5);
-/// Interval between reports and renewals.
+/// Interval between renewals.
 const BEAT: Duration = Duration::from_millis(25);
+/// Interval between reports, about as with the profile `lan`.
+const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// Initial wall-clock time, in milliseconds.
 const WALL: u64 = 1_800_000_000_000;
 
@@ -131,6 +133,8 @@ pub(crate) struct Cluster {
     /// Time of the owner's last grant.
     pub(crate) granted_at: Duration,
     pub(crate) now: Duration,
+    /// The time from which the next beat includes reports. A new leader gets them at once.
+    reports_due_at: Duration,
     /// Length of one time step. Long tests with slow timings use a multiple of [`BEAT`].
     pub(crate) time_step: Duration,
     /// While set, the controller sees this stale state and gets no results for its effects.
@@ -227,6 +231,7 @@ impl Cluster {
             proposed: Vec::new(),
             granted_at: Duration::ZERO,
             now,
+            reports_due_at: now,
             time_step: STEP,
             behind: None,
             held: Vec::new(),
@@ -242,6 +247,7 @@ impl Cluster {
         let alarms = self.core.leader.health_digest().alarms;
         let input = self.core.begin_term(WITNESS);
         self.core.leader.inherit_alarms(alarms);
+        self.reports_due_at = self.now;
         self.send(input);
     }
 
@@ -358,8 +364,16 @@ impl Cluster {
         self.now.saturating_sub(then)
     }
 
-    /// Sends a report from every live node, and a renewal or release from every live owner.
     fn beat(&mut self) {
+        if self.now >= self.reports_due_at {
+            self.reports_due_at = self.now + REPORT_INTERVAL;
+            self.send_reports();
+        }
+        self.send_renewals();
+    }
+
+    /// Sends a report from every live node.
+    fn send_reports(&mut self) {
         for node in [GRA_1, GRA_2, SBG_1, SBG_2, WITNESS] {
             let is_late = self
                 .reports_from
@@ -373,7 +387,10 @@ impl Cluster {
                 self.send(Input::Report(Box::new(report)));
             }
         }
+    }
 
+    /// Sends a renewal or a release from every live owner.
+    fn send_renewals(&mut self) {
         let mut owners = self.core.owners();
         owners.retain(|(_, owner)| self.acts(owner));
         for (ip, owner) in owners {

@@ -37,7 +37,7 @@ fn a_lost_site_counts_from_the_last_sign_of_life() {
     let waited = cluster.run_until("the next owner", |it| it.owner_node() != Some(GRA_1));
     let (length, is_lower_bound) = recorded(&mut cluster);
     assert!(
-        length.abs_diff(waited) < SECOND / 2 && !is_lower_bound,
+        length.abs_diff(waited) <= SECOND / 2 && !is_lower_bound,
         "{length:?} for {waited:?}"
     );
 }

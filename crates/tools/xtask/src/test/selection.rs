@@ -79,6 +79,7 @@ impl Selection {
         selection.add_end_to_end("*::sample");
         selection.packages.insert(SIMULATION.to_owned());
         selection.filters.push("binary(cuts)".to_owned());
+        selection.filters.push("test(further_seeds)".to_owned());
         for package in PARTLY_IGNORED {
             selection.add_package(package);
         }
