@@ -1,8 +1,8 @@
 //! An election ends, although votes are slow or a leader without a quorum is still heard.
 
 use super::harness::{Cluster, timing};
-use tokio::time::Instant;
-use twinsite_model::NodeId;
+use tokio::time::{Instant, sleep};
+use twinsite_model::{NodeId, Profile, Timing};
 
 #[tokio::test(start_paused = true)]
 async fn voters_with_slow_disks_elect_a_leader_and_commit() {
@@ -50,4 +50,25 @@ async fn a_leader_without_a_quorum_lets_a_majority_elect_another() {
     cluster.leader_among(&others[..3]).await;
     let took = cut_at.elapsed();
     assert!(took < 4 * timing().election_max, "{took:?}");
+}
+
+/// Only one heartbeat is in flight, so the newest acknowledged one is up to two round trips old.
+#[tokio::test(start_paused = true)]
+async fn a_leader_does_not_fall_silent_within_the_round_trip_of_its_profile() {
+    let cluster = Cluster::start_with(3, |options| {
+        *options = options.with_timing(Timing::of(Profile::Wan));
+    })
+    .await;
+    let leader = cluster.leader().await;
+    let term = leader.status().borrow().term;
+
+    let timing = leader.timing();
+    let round_trip = timing.round_trip_max();
+    for node in cluster.nodes.values() {
+        node.set_round_trips((1..=3).map(|peer| (NodeId(peer), round_trip)));
+    }
+    cluster.net.delay_answers(round_trip);
+    sleep(100 * timing.election_max).await;
+
+    assert_eq!(leader.status().borrow().term, term);
 }

@@ -392,21 +392,6 @@ impl Plan {
             return plan.without_random_failures();
         }
 
-        if mistake.is_about_provider_calls() {
-            // Cause frequent provider calls by nodes that are paused or lag behind the log.
-            plan.fault_kinds = vec![
-                ClusterFault::Freeze,
-                ClusterFault::Suspend,
-                ClusterFault::Isolation,
-                ClusterFault::OneWayCut,
-                ClusterFault::SiteIsolation,
-                ClusterFault::MovedByHand,
-            ];
-            plan.lasting = None;
-            plan.every = Duration::from_millis(400);
-            plan.behaviour.restless = 6;
-        }
-
         match mistake {
             // An answer must be in flight when its node stops, and the node must learn late of the
             // next primary.
@@ -443,6 +428,7 @@ impl Plan {
                     ..ProviderBehaviour::CALM
                 };
                 plan.fault_kinds = vec![ClusterFault::Freeze, ClusterFault::MovedByHand];
+                plan.lasting = None;
                 plan
             }
             SeededBug::Rule(DisabledRule::UnhealthySiteNeverOwns) => {

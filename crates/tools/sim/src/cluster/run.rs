@@ -1,6 +1,8 @@
 //! Executes one run.
 
-use super::faults::{entrances, founding, layouts, maintenance, minority, writers};
+use super::faults::{
+    entrances, founding, layouts, maintenance, minority, stalled_callers, writers,
+};
 use super::report::{Run, SeedReport};
 use super::run_seed::SimulationRun;
 use super::seeded_bug::SeededBug;
@@ -61,6 +63,7 @@ impl Run {
             founding::execute(self)
                 .or_else(|| maintenance::execute(self))
                 .or_else(|| entrances::execute(self))
+                .or_else(|| stalled_callers::execute(self))
         });
 
         let mut counts = Vec::new();

@@ -102,12 +102,15 @@ impl SeededBug {
 
     /// Whether the bug can only appear with provider calls.
     pub(super) const fn is_about_provider_calls(self) -> bool {
+        matches!(self, Self::Rule(DisabledRule::ProviderCallNotAwaited))
+    }
+
+    /// Whether the bug lets a node call the provider after its time.
+    pub(super) const fn is_about_late_calls(self) -> bool {
         matches!(
             self,
             Self::Rule(
-                DisabledRule::ProviderCallNotAwaited
-                    | DisabledRule::ProviderCallWithoutRecheck
-                    | DisabledRule::ProviderCallWithoutEnd
+                DisabledRule::ProviderCallWithoutRecheck | DisabledRule::ProviderCallWithoutEnd
             )
         )
     }

@@ -19,8 +19,8 @@ use twinsite_cluster_tasks::relay_timeout;
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::{PolicySpec, ProviderKind};
 use twinsite_model::{
-    FloatingIpName, InterfaceName, MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Step,
-    StepResult,
+    FloatingIpName, InterfaceName, MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Profile,
+    Step, StepResult,
 };
 
 /// One seed in this many has a run of this kind.
@@ -85,8 +85,13 @@ fn draw_lag(cluster: &mut SimulationRun) -> Duration {
 impl MaintenanceRun {
     /// Starts a cluster with clients. `adjust` may change the plan that the seed has drawn.
     fn begin(run: &Run, adjust: impl FnOnce(&mut Plan)) -> Self {
+        let is_about_drains = run.mistake.is_some_and(SeededBug::is_about_drains);
         let mut cluster = SimulationRun::begin_with(run, |plan| {
             adjust(plan);
+            if is_about_drains {
+                *plan = Plan::fixed(&[1, 3, 5]);
+                Arc::make_mut(&mut plan.spec).profile = Profile::Wan;
+            }
             *plan = Plan {
                 managed: None,
                 lasting: None,
@@ -126,12 +131,18 @@ impl MaintenanceRun {
             timeout + 10 * (cluster.plan.network_conditions.delay_max + nanos(lag)) + 300 * MS;
         cluster.found();
 
+        // The second site's reports then reach the leader after a commit of the other voters.
+        if is_about_drains {
+            let detour = cluster.random.u64(..40 * MS);
+            cluster.net.set_detour(cluster.nodes[1].id, detour);
+        }
+
         Self {
             cluster,
             stopped: None,
             patience,
             was_slow: false,
-            has_only_double_moves: run.mistake.is_some_and(SeededBug::is_about_drains),
+            has_only_double_moves: is_about_drains,
         }
     }
 

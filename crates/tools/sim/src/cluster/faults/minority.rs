@@ -93,13 +93,13 @@ impl Case {
 
     /// Returns the case that shows a seeded bug, if the bug needs one.
     fn exposing(bug: SeededBug) -> Option<Self> {
-        use Impairment::{CutTo, PowerLoss};
+        use Impairment::CutTo;
 
         match bug {
-            // The leader keeps only the witness, without which the first site has no majority.
+            // The leader hears no voter, so it cannot hand over to one either.
             SeededBug::Rule(DisabledRule::LeaderWithoutQuorumSpeaks) => Some(Self {
-                impairments: vec![(3, PowerLoss), (2, CutTo(0)), (2, CutTo(1))],
-                ..Self::healthy(FIVE_VOTERS)
+                impairments: vec![(0, CutTo(1)), (2, CutTo(1))],
+                ..Self::healthy(THREE_VOTERS)
             }),
             SeededBug::Rule(DisabledRule::OwnerBehindBridgeReplaced) => Some(Self {
                 is_routed: true,
