@@ -9,7 +9,7 @@ twinsite:
     wit-1: { ansible_host: 10.3.0.1 }
   vars:
     # On the machine that runs the playbooks:
-    twinsite_package: files/twinsite_0.18.0_amd64.deb # made by `cargo xtask package`
+    twinsite_package: files/twinsite_0.19.0_amd64.deb # made by `cargo xtask package`
     twinsite_cluster_file: files/meet/cluster.toml # files/meet is the folder of `twinsite init`
     twinsite_credentials: files/meet/hosts # or a folder with ca.pem, and for each host a folder with node.pem, node.key and passwords
     # The one host that bootstraps a new cluster.

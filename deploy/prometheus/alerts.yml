@@ -182,6 +182,13 @@ groups:
         annotations:
           summary: "Media does not reach meeting instances through a floating IP"
           runbook: "docs/alarms.md#twinsitemedialost"
+      - alert: TwinsiteMoveFailed
+        expr: max by (job) (twinsite_alarm{alarm="move-failed"}) >= 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last move of a floating IP to a standby did not bring the clients there"
+          runbook: "docs/alarms.md#twinsitemovefailed"
       - alert: TwinsiteEntranceClosed
         expr: max by (job) (twinsite_alarm{alarm="entrance-closed"}) >= 1
         for: 1m

@@ -82,6 +82,7 @@ tests:
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="program-fails", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redis-missing", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="certificate-not-renewed", instance="sbg-1"}', values: "1x40" }
+      - { series: 'twinsite_alarm{job="twinsite-meet", alarm="move-failed", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="entrance-closed", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redis-alone", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="requests-fail", instance="sbg-1"}', values: "1x40" }
@@ -109,6 +110,7 @@ tests:
           - { labels: '{alertname="TwinsiteMediaLost"}', value: 1 }
           - { labels: '{alertname="TwinsiteRedisMissing"}', value: 1 }
           - { labels: '{alertname="TwinsiteCertificateNotRenewed"}', value: 1 }
+          - { labels: '{alertname="TwinsiteMoveFailed"}', value: 1 }
           - { labels: '{alertname="TwinsiteEntranceClosed"}', value: 1 }
           - { labels: '{alertname="TwinsiteRedisAlone"}', value: 1 }
           - { labels: '{alertname="TwinsiteRequestsFail"}', value: 1 }

@@ -6,7 +6,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 use twinsite_model::spec::{self, ProviderKind, ServerName};
-use twinsite_provider_simulator::{Config, SimulatedProvider, Simulator};
+use twinsite_provider_simulator::{Config, ScheduledApiFault, SimulatedProvider, Simulator};
 use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, retry};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -189,6 +189,28 @@ fn mistakes_cost_no_move(api: SimulatedProvider, provider: ProviderKind, keys: &
         (simulator.view().tasks.len(), simulator.view().over_limit),
         (2, 0)
     );
+
+    if api == SimulatedProvider::Ovh {
+        let back = if is_at_sbg_1 { "sbg-1" } else { "gra-1" };
+        assert_failed_task_is_shown(&lab, &simulator, back);
+    }
+}
+
+/// OVH accepts a move to `node`, and fails it afterwards.
+fn assert_failed_task_is_shown(lab: &PersistentLab, simulator: &Simulator, node: &str) {
+    let fault = ScheduledApiFault::from_words("task-ends", &["how=customer-error".to_owned()]);
+    simulator.fault(fault.unwrap()).unwrap();
+    lab.ask(&["switchover", "--ip", "routed", "--to", node, "--no-wait"])
+        .assert_success();
+
+    retry("the task's comment in the status", SOON, || {
+        let status = lab.ask(&["status"]).out;
+        if status.contains("customerError, Simulated fault") {
+            Ok(())
+        } else {
+            Err(status)
+        }
+    });
 }
 
 #[test]

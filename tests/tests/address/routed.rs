@@ -4,7 +4,7 @@
 use super::exec_provider::ExecProvider;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::process::Command;
 use std::sync::Arc;
@@ -13,9 +13,10 @@ use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 use twinsite_model::spec::{self, ProviderKind, ServerName};
 use twinsite_model::{ClusterSpec, Timing};
-use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, profile};
+use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, profile, retry};
 
 const ADDRESS: &str = "198.51.100.7";
+const SOON: Duration = Duration::from_secs(30);
 
 /// Waits until the status of the routed address meets a condition.
 #[track_caller]
@@ -138,13 +139,10 @@ fn is_routed_to_its_owner(ip: &Value) -> bool {
         && ip["pending"].is_null()
 }
 
-#[test]
-fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
-    if !lab_is_possible() {
-        return;
-    }
+/// Starts a lab with one node at each site, and adds the routed address.
+fn start(name: &str) -> (PersistentLab, ExecProvider, ClusterSpec) {
     let lab = PersistentLab::up(
-        "routed",
+        name,
         &[
             "--nodes-per-site",
             "1",
@@ -165,6 +163,15 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     lab.done("kill", &["wit-1"]);
     lab.done("start", &["wit-1"]);
     let spec = add_address(&lab);
+    (lab, provider, spec)
+}
+
+#[test]
+fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
+    if !lab_is_possible() {
+        return;
+    }
+    let (lab, provider, spec) = start("routed");
 
     let placed = wait_for_address(
         &lab,
@@ -247,4 +254,31 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
         owner(ip) == first && is_routed_to_its_owner(ip)
     });
     assert_eq!(in_namespace(&ask, responding_node), Some(first));
+}
+
+#[test]
+fn clients_of_a_dead_node_wait_until_it_listens_again() {
+    if !lab_is_possible() {
+        return;
+    }
+    let (lab, provider, _) = start("waiting");
+    let placed = wait_for_address(&lab, "the address is routed", is_routed_to_its_owner);
+    let clients = lab.namespace("clients");
+
+    let _slow_provider = provider.hold();
+    lab.done("kill", &[owner(&placed)]);
+    retry("a connection is not refused", SOON, || {
+        let address = SocketAddr::new(ADDRESS.parse().unwrap(), 8080);
+        let connect = move || TcpStream::connect_timeout(&address, Duration::from_secs(1));
+        match in_namespace(&clients, connect) {
+            Err(error) if error.kind() == ErrorKind::TimedOut => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+
+    lab.done("start", &[owner(&placed)]);
+    let node = retry("the node responds again", SOON, || {
+        in_namespace(&clients, responding_node).ok_or("no response")
+    });
+    assert_eq!(node, owner(&placed));
 }

@@ -9,12 +9,14 @@ mod protocol;
 mod record;
 #[cfg(test)]
 mod tests;
+mod waiting_clients;
 mod watched_process;
 
 pub use client::{GuardianClient, GuardianConnection, LeasedAddress};
 pub use error::GuardianError;
 pub use process::{GuardianConfig, ReleaseObserver, run};
 pub use protocol::BadFrame;
+pub use waiting_clients::record_waiting_ports;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -16,7 +16,7 @@ use super::last_packets::{connections_closed, refuse_clients};
 use super::protocol::{FRAME_BYTES_MAX, Frame, WATCHED, decode};
 use super::record::{ProcessRecord, Record};
 use super::watched_process::WatchedProcess;
-use super::{EndedToken, GuardianError, HeldAddress, socket_path};
+use super::{EndedToken, GuardianError, HeldAddress, socket_path, waiting_clients};
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -109,6 +109,14 @@ pub async fn run(
         watching.spawn(log_failure(resume(recorded, registration, context.clone())));
     }
 
+    let process_ended = Arc::new(Notify::new());
+    // Dropping the set ends its task.
+    let mut holding_clients = JoinSet::new();
+    holding_clients.spawn(waiting_clients::run(
+        config.data.clone(),
+        Arc::clone(&process_ended),
+    ));
+
     let listener = listen(&config.data)?;
     context.releases.guarding();
     tracing::info!(data = %config.data.display(), "guarding");
@@ -122,7 +130,10 @@ pub async fn run(
                 return Ok(());
             }
             Some(ended) = watching.join_next() => match ended {
-                Ok(()) => continue,
+                Ok(()) => {
+                    process_ended.notify_one();
+                    continue;
+                }
                 // A watch has panicked, so its process is unwatched. This guardian ends, and the
                 // next one finds the process in the record.
                 Err(_) => return Err(GuardianError::Broken),

@@ -80,6 +80,11 @@ pub trait RoutedApi: Send + Sync + 'static {
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>>;
 
+    /// Returns the provider's reason if the last read has shown that its newest task failed.
+    fn task_failure(&self) -> Option<String> {
+        None
+    }
+
     /// Shortest polling interval that the provider tolerates, depending on whether a change is
     /// expected.
     fn poll_interval(&self, _awaited: bool) -> Duration {

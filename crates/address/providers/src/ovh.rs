@@ -43,9 +43,9 @@ use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
 const SHOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time in which an unanswered call may still take effect.
 const TAKEN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Age at which an unfinished task no longer blocks another call. OVH's Terraform provider uses the
-/// same limit.
-const TASK_TIMEOUT: Duration = Duration::from_mins(5);
+/// Age at which an unfinished task no longer blocks another call. OVH's own command line waits as
+/// long.
+const TASK_TIMEOUT: Duration = Duration::from_mins(10);
 /// Polling interval while no change is expected. A poll takes two requests.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Polling interval during a task. A poll takes one request.
@@ -87,6 +87,7 @@ impl OvhClient {
             pending_call: PendingCall::default(),
             running: Mutex::default(),
             non_blocking_task: Mutex::default(),
+            task_failure: Mutex::default(),
         })
     }
 }
@@ -104,6 +105,8 @@ struct Route {
     running: Mutex<Option<(ProviderCallId, u64)>>,
     /// The newest task that is known to block moves no longer. A task never restarts.
     non_blocking_task: Mutex<Option<u64>>,
+    /// Why the task that was read last has failed, if it has.
+    task_failure: Mutex<Option<String>>,
 }
 
 impl Route {
@@ -174,23 +177,18 @@ impl Route {
             return Ok(true);
         }
 
+        let mut failure = None;
         let has_stopped_blocking = match self
             .client
             .read::<Task>(&format!("{}/task/{task}", self.path), priority)
             .await
         {
             Ok(seen) if !seen.has_ended() && seen.age(self.client.now()) >= TASK_TIMEOUT => {
-                tracing::warn!(
-                    ip = %self.to.ip,
-                    task,
-                    "OVH move task hangs for five minutes; it no longer blocks moves"
-                );
+                failure = Some("it hangs for ten minutes".to_owned());
                 true
             }
             Ok(seen) => {
-                if let Some(failure) = seen.failure() {
-                    tracing::warn!(ip = %self.to.ip, task, "OVH move task failed: {failure}");
-                }
+                failure = seen.failure();
                 seen.has_ended()
             }
             // A task that OVH does not know blocks nothing, unless this node has just started it.
@@ -201,6 +199,12 @@ impl Route {
                 .is_none_or(|call| call.response != Some(task)),
             Err(error) => return Err(error),
         };
+
+        if let Some(failure) = &failure {
+            tracing::warn!(ip = %self.to.ip, task, "OVH move task failed: {failure}");
+        }
+        // The task's number would make each attempt a new reason.
+        *self.task_failure.lock() = failure.map(|why| format!("OVH's move task failed: {why}"));
 
         if has_stopped_blocking {
             *self.non_blocking_task.lock() = Some(task);
@@ -321,6 +325,10 @@ impl RoutedApi for Route {
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>> {
         Box::pin(self.call(call, until))
+    }
+
+    fn task_failure(&self) -> Option<String> {
+        self.task_failure.lock().clone()
     }
 
     fn poll_interval(&self, awaited: bool) -> Duration {

@@ -1679,6 +1679,12 @@ pub struct FloatingIpTruth {
     /// Whether the address has TLS ports, and the cluster has no certificate for them.
     #[prost(bool, tag = "9")]
     pub lacks_certificate: bool,
+    /// The ids of the nodes at which clients may still arrive. A provider may route them to a former owner for minutes.
+    #[prost(uint64, repeated, tag = "10")]
+    pub receivers: ::prost::alloc::vec::Vec<u64>,
+    /// What a failover needs and nothing has tested, in one line each.
+    #[prost(string, repeated, tag = "11")]
+    pub untested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A node that could not serve an address.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1861,7 +1867,7 @@ pub struct Explanation {
     /// Set while a move is under way.
     #[prost(message, optional, tag = "4")]
     pub moving: ::core::option::Option<MovingExplanation>,
-    /// The reasons why no move is in progress; empty during a move.
+    /// The reasons why no move is in progress; empty during a move, unless its provider is overdue.
     #[prost(message, repeated, tag = "5")]
     pub quiet: ::prost::alloc::vec::Vec<QuietReason>,
     /// Whether the address could fail over now.
@@ -2667,6 +2673,9 @@ pub struct Plan {
     /// The nodes at which kept connections have failed. The move would try again, but `keeps_connections` is false.
     #[prost(string, repeated, tag = "17")]
     pub failed_relays: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The nodes besides the owner at which clients may still arrive, because an earlier move is not complete.
+    #[prost(string, repeated, tag = "18")]
+    pub other_receivers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlannedStep {
@@ -5010,7 +5019,7 @@ pub mod maintenance_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.MaintenanceService", "SetDrain"));
             self.inner.unary(req, path, codec).await
         }
-        /// Forgets the automatic failovers that opened the breaker.
+        /// Forgets the automatic failovers that opened the breaker, and the moves that have failed.
         pub async fn reset_breaker(
             &mut self,
             request: impl tonic::IntoRequest<super::ResetBreakerRequest>,
@@ -5252,7 +5261,7 @@ pub mod maintenance_service_server {
             tonic::Response<super::SetDrainResponse>,
             tonic::Status,
         >;
-        /// Forgets the automatic failovers that opened the breaker.
+        /// Forgets the automatic failovers that opened the breaker, and the moves that have failed.
         async fn reset_breaker(
             &self,
             request: tonic::Request<super::ResetBreakerRequest>,

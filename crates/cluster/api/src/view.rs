@@ -277,6 +277,17 @@ impl<'a> ClusterView<'a> {
     }
 }
 
+impl v1::ClusterHealth {
+    /// Returns the addresses whose clients may still arrive at a node. A leader before version
+    /// 0.19.0 names none.
+    pub fn addresses_reaching(&self, node: u64) -> impl Iterator<Item = &str> {
+        let truths = self.truths.iter();
+        truths
+            .filter(move |truth| truth.receivers.contains(&node))
+            .map(|truth| truth.floating_ip.as_str())
+    }
+}
+
 impl v1::Operation {
     /// Returns the kind of move as people read it.
     pub fn title(&self) -> &'static str {

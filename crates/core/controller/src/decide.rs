@@ -6,14 +6,14 @@
 use crate::controller::{Controller, EvaluationScope};
 use crate::duties::leadership::TransferDecision;
 use crate::duties::{drills, format, longer_leases, pause, rooms, writers};
-use crate::evidence::leader_term::Subject;
+use crate::evidence::leader_term::{FailedTask, Subject};
 use crate::evidence::view::View;
 use crate::evidence::{grade, site_health};
 use crate::feedback::notice::{Alarm, Notice};
 use crate::feedback::{alarms, certificates};
 use crate::input::ControllerEffect;
 use crate::moves::placement::{self, PlacementDecision};
-use crate::moves::{journal, provider_calls, withdrawal};
+use crate::moves::{journal, provider_calls, results, withdrawal};
 use crate::redis;
 use crate::report::report_freshness;
 use std::collections::BTreeSet;
@@ -84,6 +84,7 @@ impl Controller {
                 pass.propose_verdicts();
                 pass.choose_writers();
                 pass.judge_entrances();
+                pass.record_late_arrivals();
                 pass.maintain_state();
                 pass.update_alarms();
                 pass.judge_trial();
@@ -190,6 +191,8 @@ impl EvaluationPass<'_> {
             return;
         }
 
+        self.note_failed_task(ip);
+
         let subject = Subject::Routing(ip.name.clone());
         let Some(view) = self.view_unless_busy(&subject) else {
             return;
@@ -199,6 +202,33 @@ impl EvaluationPass<'_> {
         self.wake_at(next.wake);
         if !next.commands.is_empty() {
             self.propose(&subject, next.commands);
+        }
+    }
+
+    fn note_failed_task(&mut self, ip: &FloatingIpSpec) {
+        let task = self.view().and_then(|view| {
+            Some(FailedTask {
+                call: provider_calls::call_with_failed_task(&view, &ip.name)?,
+                token: view.owner(&ip.name)?.token,
+                noticed_at: view.now,
+            })
+        });
+        if let (Some(task), Some(leader_term)) = (task, &mut self.controller.leader_term) {
+            leader_term.placement.record_failed_task(&ip.name, task);
+        }
+    }
+
+    fn record_late_arrivals(&mut self) {
+        let Some(view) = self.view_unless_busy(&Subject::MoveResults) else {
+            return;
+        };
+
+        let ips = view.spec.floating_ips.iter();
+        let commands: Vec<_> = ips
+            .filter_map(|ip| results::late_arrival(&view, ip))
+            .collect();
+        if !commands.is_empty() {
+            self.propose(&Subject::MoveResults, commands);
         }
     }
 

@@ -9,4 +9,5 @@ pub(crate) mod notice;
 pub(crate) mod plan;
 pub(crate) mod prediction;
 pub(crate) mod problems;
+mod untested;
 pub mod wording;

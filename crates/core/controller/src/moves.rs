@@ -9,6 +9,8 @@ pub(crate) mod next;
 pub(crate) mod owner_state;
 pub(crate) mod placement;
 pub(crate) mod provider_calls;
+pub(crate) mod receivers;
+pub(crate) mod results;
 pub(crate) mod rule_result;
 pub(crate) mod rules;
 pub(crate) mod wait_reason;

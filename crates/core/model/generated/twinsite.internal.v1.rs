@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69, 73"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -173,7 +173,26 @@ pub mod log_proposal {
         /// Since format 17. Records that the longer leases of earlier specifications have expired.
         #[prost(message, tag = "69")]
         ForgetLongerLeases(super::ForgetLongerLeases),
+        /// Since format 19. Records how a move of a floating IP to a node has ended.
+        #[prost(message, tag = "73")]
+        RecordMoveResult(super::RecordMoveResult),
     }
+}
+/// Records how a move of a floating IP to a node has ended.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordMoveResult {
+    /// The floating IP's name.
+    #[prost(string, tag = "1")]
+    pub ip: ::prost::alloc::string::String,
+    /// The id of the move's target.
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    /// The time until the clients arrived, in nanoseconds; absent if it was not measured.
+    #[prost(uint64, optional, tag = "3")]
+    pub took_nanos: ::core::option::Option<u64>,
+    /// Why the clients did not arrive, in one line; absent if they did.
+    #[prost(string, optional, tag = "4")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Records the start or the end of outages.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1289,6 +1308,25 @@ pub struct SnapshotFloatingIp {
     /// Since format 17. The running closure of a second entrance, or the last one.
     #[prost(message, optional, tag = "8")]
     pub closure: ::core::option::Option<SnapshotClosure>,
+    /// Since format 19. The result of the last move to each node, in the order of the nodes' ids.
+    #[prost(message, repeated, tag = "9")]
+    pub move_results: ::prost::alloc::vec::Vec<SnapshotMoveResult>,
+}
+/// The result of the last move of a floating IP to one node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotMoveResult {
+    /// The node's id.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Time of the result, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub at_ms: u64,
+    /// The last measured time until the clients arrived, in nanoseconds; absent if there is none.
+    #[prost(uint64, optional, tag = "3")]
+    pub took_nanos: ::core::option::Option<u64>,
+    /// Why the clients did not arrive, in one line; absent if they did.
+    #[prost(string, optional, tag = "4")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// An order to refuse connections at a second entrance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -8,6 +8,7 @@ mod drills;
 mod entrances;
 mod history;
 mod members;
+mod move_results;
 mod operations;
 mod outages;
 mod provider_calls;
@@ -174,6 +175,12 @@ impl State {
                 keeps_connections,
             } => self.close_entrance(ip, why, *is_manual, *keeps_connections),
             Command::OpenEntrance { ip, why } => Ok(self.open_entrance(ip, why)),
+            Command::RecordMoveResult {
+                ip,
+                node,
+                took,
+                failure,
+            } => Ok(self.record_move_result(ip, *node, *took, failure.as_deref())),
             Command::PutNode { node } => self.put_node(revision, node),
             Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),
             Command::RaiseFormat { format } => self.raise_format(*format),

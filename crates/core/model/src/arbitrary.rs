@@ -567,6 +567,7 @@ fn floating_ip() -> impl Strategy<Value = FloatingIpState> {
                 call,
                 failed_owners,
                 closure: None,
+                move_results: [].into(),
             },
         )
 }

@@ -207,7 +207,7 @@ pub enum Command {
         /// Whether the pause expired.
         expired: bool,
     },
-    /// Forgets the automatic failovers that opened the breaker.
+    /// Forgets the automatic failovers that opened the breaker, and the moves that have failed.
     ResetBreaker,
     /// The first command after a forced recovery.
     RaiseGeneration {
@@ -378,6 +378,15 @@ pub enum Command {
         /// The [`State::spec_changed`](crate::State::spec_changed) that the leader saw.
         spec_changed: Revision,
     },
+    /// Records how a move of an address to a node has ended.
+    RecordMoveResult {
+        ip: FloatingIpName,
+        node: NodeId,
+        /// The time until the clients arrived. `None` keeps an earlier measurement.
+        took: Option<Duration>,
+        /// Why the clients did not arrive; `None` if they did.
+        failure: Option<String>,
+    },
 }
 
 /// A verdict to record.
@@ -424,6 +433,7 @@ impl Command {
                 keeps_connections: true,
                 ..
             } => Format::ROUTE_OUTAGES,
+            Self::RecordMoveResult { .. } => Format::MOVE_RESULTS,
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,
             Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => {

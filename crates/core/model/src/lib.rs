@@ -50,6 +50,7 @@ pub use request::{CallDigest, Precondition, RequestId, StateObject};
 pub use spec::ClusterSpec;
 pub use state::failover_stats::FailoverStats;
 pub use state::failures::{FailedOwners, LostIncarnation};
+pub use state::move_result::MoveResult;
 pub use state::outage::{Availability, Outage, OutageLog, RouteId};
 pub use state::owner::Owner;
 pub use state::provider_call::{ProviderCall, ProviderCallOutcome};

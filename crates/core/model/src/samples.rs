@@ -5,11 +5,13 @@
 //! ones.
 
 mod acme;
+mod move_results;
 mod requests;
 mod states;
 mod web;
 
 pub(crate) use acme::*;
+pub(crate) use move_results::*;
 pub(crate) use requests::*;
 pub(crate) use states::*;
 pub(crate) use web::{spec_with_passwords, spec_with_rewrites};
@@ -724,6 +726,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         .chain(commands_of_format_17())
         .chain([("begin-with-close", switchover_with_close())])
         .chain(commands_of_format_18())
+        .chain(commands_of_format_19())
         .map(proposal)
         .chain([("resume-if-unchanged", conditional_proposal())])
         .collect()

@@ -3,6 +3,7 @@
 pub mod closure;
 pub mod failover_stats;
 pub mod failures;
+pub mod move_result;
 pub mod outage;
 pub(crate) mod owner;
 pub mod provider_call;
@@ -32,6 +33,7 @@ use crate::time::WallTime;
 use crate::timing::LeaseBound;
 use closure::Closure;
 use failures::{FailedOwners, LostIncarnation, SUCCESS_AFTER};
+use move_result::MoveResult;
 use owner::Owner;
 use provider_call::ProviderCall;
 use shared_map::SharedMap;
@@ -253,6 +255,8 @@ pub struct FloatingIpState {
     pub failed_owners: FailedOwners,
     /// The running closure of a second entrance, or the last one.
     pub closure: Option<Closure>,
+    /// The result of the last move to each node.
+    pub move_results: BTreeMap<NodeId, MoveResult>,
 }
 
 impl FloatingIpState {

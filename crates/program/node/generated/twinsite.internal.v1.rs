@@ -375,10 +375,13 @@ pub struct ReportedPaths {
     /// Time for which a port of the address has been silent.
     #[prost(uint64, optional, tag = "10")]
     pub silent_for_ms: ::core::option::Option<u64>,
+    /// Result of the probes of each port at the candidates' private addresses.
+    #[prost(message, repeated, tag = "11")]
+    pub private_ports: ::prost::alloc::vec::Vec<ProbedPort>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbedPort {
-    /// The candidate whose own public address was probed. Not set for the floating IP.
+    /// The candidate whose own address was probed. Not set for the floating IP.
     #[prost(uint64, optional, tag = "1")]
     pub candidate: ::core::option::Option<u64>,
     #[prost(uint32, tag = "2")]

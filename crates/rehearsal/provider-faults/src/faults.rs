@@ -107,7 +107,8 @@ pub enum ApiFault {
         #[serde(default)]
         percent: FaultPercent,
         /// For `stuck`: time until the provider's staff end the task (default: never). For `late`:
-        /// the extra duration. For `routed-later`: time from "done" until the address is routed.
+        /// the extra duration. For `routed-later`, `packets-later` and `gap`: time from "done" until
+        /// the packets arrive.
         #[serde(default)]
         delay: Option<Delay>,
     },
@@ -153,6 +154,10 @@ pub enum TaskFailureMode {
     NotRouted,
     /// `done`, and the address is routed some time after that.
     RoutedLater,
+    /// `done`, and the API shows the new route. The packets go to the former server for some time.
+    PacketsLater,
+    /// `done`, and the API shows the new route. The packets go to no server for some time.
+    Gap,
 }
 
 /// The calls that a fault applies to.
@@ -263,10 +268,17 @@ impl ApiFault {
                 ..
             } if !matches!(
                 how,
-                TaskFailureMode::Stuck | TaskFailureMode::Late | TaskFailureMode::RoutedLater
+                TaskFailureMode::Stuck
+                    | TaskFailureMode::Late
+                    | TaskFailureMode::RoutedLater
+                    | TaskFailureMode::PacketsLater
+                    | TaskFailureMode::Gap
             ) =>
             {
-                Err("delay: applies only to stuck, late and routed-later".to_owned())
+                Err(
+                    "delay: applies only to stuck, late, routed-later, packets-later and gap"
+                        .to_owned(),
+                )
             }
             Self::RevokedPermission { .. } | Self::Clock { .. }
                 if provider == SimulatedProvider::HetznerRobot =>

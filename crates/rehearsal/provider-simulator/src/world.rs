@@ -73,6 +73,12 @@ enum TaskOutcome {
     Nothing(Status),
     /// The address is routed this long after "done".
     RoutedAfter(Duration),
+    /// The API shows the new route with "done", and the packets follow after `lag`.
+    Lagging {
+        lag: Duration,
+        /// Whether the former server loses the packets at once.
+        has_gap: bool,
+    },
 }
 
 #[derive(Debug, Clone)]
@@ -106,7 +112,9 @@ impl Task {
     /// Returns the time of the task's last effect. Routing may happen some time after "done".
     pub(crate) fn over(&self) -> Option<ScaledInstant> {
         match self.final_outcome {
-            TaskOutcome::RoutedAfter(later) => self.ended.map(|ended| ended.after(later)),
+            TaskOutcome::RoutedAfter(lag) | TaskOutcome::Lagging { lag, .. } => {
+                self.ended.map(|ended| ended.after(lag))
+            }
             TaskOutcome::Routed | TaskOutcome::Nothing(_) => self.ended,
         }
     }
@@ -128,6 +136,8 @@ pub(crate) struct RouteOrder {
     pub(crate) to: Option<ServerName>,
     /// The task that ends once the change is applied.
     task: Option<TaskId>,
+    /// Whether the API shows the change.
+    is_shown: bool,
 }
 
 impl RouteOrder {
@@ -138,6 +148,7 @@ impl RouteOrder {
             from: None,
             to: Some(to),
             task: None,
+            is_shown: true,
         }
     }
 }
@@ -170,6 +181,8 @@ pub(crate) struct ProviderState {
     /// Pending routing changes without a visible task: manual moves, and routing that lags behind
     /// "done".
     unannounced: Vec<(ScaledInstant, AddressBlock, Option<ServerName>)>,
+    /// Pending changes of the network that the API shows already.
+    lagging: Vec<(ScaledInstant, RouteOrder)>,
 }
 
 impl ProviderState {
@@ -186,6 +199,7 @@ impl ProviderState {
             tasks: BTreeMap::new(),
             next_task: FIRST_TASK,
             unannounced: Vec::new(),
+            lagging: Vec::new(),
         }
     }
 
@@ -311,6 +325,7 @@ impl ProviderState {
                 from,
                 to,
                 task: None,
+                is_shown: true,
             });
         }
 
@@ -337,6 +352,7 @@ impl ProviderState {
                         from,
                         to,
                         task: Some(id),
+                        is_shown: true,
                     });
                 }
                 TaskOutcome::Nothing(status) => {
@@ -349,14 +365,50 @@ impl ProviderState {
                     self.unannounced.push((now.after(later), block, to));
                     self.finish(id, Status::Done, None, now);
                 }
+                TaskOutcome::Lagging { lag, has_gap } => {
+                    let block = task.block;
+                    let to = task.to.clone();
+                    self.show_route_early(block, to, has_gap.then_some(now), now.after(lag));
+                    self.finish(id, Status::Done, None, now);
+                }
             }
         }
 
+        if let Some(at) = self.lagging.iter().position(|(due, _)| *due <= now) {
+            return EngineAction::Route(self.lagging.remove(at).1);
+        }
+
         let dues = self.unannounced.iter().map(|(due, ..)| *due);
+        let dues = dues.chain(self.lagging.iter().map(|(due, _)| *due));
         EngineAction::Wait(
             dues.chain(self.tasks.values().filter_map(|task| task.due))
                 .min(),
         )
+    }
+
+    /// Changes the route in the API, and schedules the changes of the network.
+    fn show_route_early(
+        &mut self,
+        block: AddressBlock,
+        to: Option<ServerName>,
+        gap_begins: Option<ScaledInstant>,
+        arrives: ScaledInstant,
+    ) {
+        let Some(place) = self.places.iter_mut().find(|place| place.block == block) else {
+            return;
+        };
+        let from = std::mem::replace(&mut place.routed_to, to.clone());
+        let order = |to| RouteOrder {
+            block,
+            from: from.clone(),
+            to,
+            task: None,
+            is_shown: false,
+        };
+
+        self.lagging.retain(|(_, earlier)| earlier.block != block);
+        self.lagging.extend(gap_begins.map(|at| (at, order(None))));
+        self.lagging.push((arrives, order(to)));
     }
 
     /// Records the result of applying an order.
@@ -370,8 +422,12 @@ impl ProviderState {
             .places
             .iter_mut()
             .find(|place| place.block == order.block);
-        if let (Ok(()), Some(place)) = (&outcome, place) {
+        if let (Ok(()), Some(place)) = (&outcome, place)
+            && order.is_shown
+        {
             place.routed_to = order.to;
+            self.lagging
+                .retain(|(_, earlier)| earlier.block != order.block);
         }
 
         if let Some(id) = order.task {
@@ -491,6 +547,16 @@ fn draw_outcome<'a>(
         TaskFailureMode::NotRouted => (Some(takes), TaskOutcome::Nothing(Status::Done)),
         TaskFailureMode::Late => (Some(takes + later()), TaskOutcome::Routed),
         TaskFailureMode::RoutedLater => (Some(takes), TaskOutcome::RoutedAfter(later())),
+        TaskFailureMode::PacketsLater | TaskFailureMode::Gap => {
+            let has_gap = how == TaskFailureMode::Gap;
+            (
+                Some(takes),
+                TaskOutcome::Lagging {
+                    lag: later(),
+                    has_gap,
+                },
+            )
+        }
         TaskFailureMode::Stuck => (
             delay.map(|delay| delay.draw(lots)),
             TaskOutcome::Nothing(Status::Cancelled),

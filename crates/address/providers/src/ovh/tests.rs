@@ -222,6 +222,9 @@ async fn an_ended_task_is_read_once() {
     for (task, status) in (3..).zip(["done", "cancelled", "customerError", "ovhError"]) {
         *set.contract.tasks.lock() = vec![(1, "done"), (task, status)];
         assert_eq!(set.api.routing().await, seen(Some(1), false), "{status}");
+
+        let names_status = set.api.task_failure().map(|why| why.contains(status));
+        assert_eq!(names_status, (status != "done").then_some(true), "{status}");
     }
 
     let before = set.server.lines().len();

@@ -304,6 +304,14 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 // the start of the request.
                 status.routing_at = started;
                 status.read_error = None;
+
+                // A failed task counts like a refused call. Routine reads would find it for ever.
+                if is_awaited
+                    && !is_moving
+                    && let Some(why) = self.api.task_failure()
+                {
+                    status.call_error = Some(why);
+                }
             }
             Err(error) => self.record_read_error(status, after, error),
         });

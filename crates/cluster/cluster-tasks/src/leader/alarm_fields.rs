@@ -56,6 +56,10 @@ impl<'a> AlarmFields<'a> {
                     ..Self::about(ip)
                 }
             }
+            Alarm::MoveFailed { ip, node, why } => Self {
+                detail: Some(why.clone()),
+                ..Self::about(ip).at(*node)
+            },
             Alarm::EntranceClosed { ip, why, .. } => Self {
                 detail: Some(why.clone()),
                 ..Self::about(ip)

@@ -392,6 +392,11 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
                 .iter()
                 .map(|(port, target)| (*port, quality(*target)))
                 .collect(),
+            private_ports: targets
+                .private_ports
+                .iter()
+                .map(|(port, target)| (*port, quality(*target)))
+                .collect(),
             ..ObserverView::default()
         };
 

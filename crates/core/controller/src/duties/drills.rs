@@ -29,8 +29,10 @@ pub(crate) fn forbidden(view: &View<'_>, me: NodeId, timeout: Duration) -> Optio
         return Some(OperatorRefusal::LeaderYoung);
     }
 
+    // A drill is how an operator finds out whether a failed move works again.
     let alarms: Vec<_> = alarms::conditions(view, me)
         .iter()
+        .filter(|alarm| !matches!(alarm, Alarm::MoveFailed { .. }))
         .map(Alarm::as_str)
         .collect();
     (!alarms.is_empty()).then_some(OperatorRefusal::Unwell(alarms))

@@ -7,6 +7,7 @@ pub(crate) mod entrance;
 pub(crate) mod flaw;
 mod observer;
 mod outside;
+mod private_ports;
 
 pub use flaw::Grade;
 pub(crate) use flaw::{Evidence, Flaw, Impact};

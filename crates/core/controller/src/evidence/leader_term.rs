@@ -7,7 +7,7 @@ mod reports;
 mod restarts;
 mod timeline;
 
-pub(crate) use placement::{DifferenceTimer, DifferenceTimers, ServiceRecord};
+pub(crate) use placement::{DifferenceTimer, DifferenceTimers, FailedTask, ServiceRecord};
 pub(crate) use proposals::{PendingProposal, Subject};
 pub(crate) use reports::ReportChange;
 

@@ -174,9 +174,13 @@ fn add_address_conditions(
             .filter_map(|node| node_unable(view, ip, node.id)),
     );
 
+    alarms.extend(failed_moves(view, ip));
+
     // The provider's routing is `pending` while it does not lead to the owner. That is normal
-    // during a move, as long as some node can call the provider.
-    let may_be_pending = is_moving && provider_calls::no_caller_reason(view, ip).is_none();
+    // for the usual time of a move, as long as some node can call the provider.
+    let may_be_pending = is_moving
+        && !provider_calls::is_overdue(view, &ip.name)
+        && provider_calls::no_caller_reason(view, ip).is_none();
     if !may_be_pending && provider_calls::pending(view, ip).is_some() {
         alarms.insert(Alarm::FailoverPending {
             ip: ip.name.clone(),
@@ -209,6 +213,23 @@ fn add_address_conditions(
             });
         }
     }
+}
+
+/// Returns an alarm for each standby whose last move has failed. Other alarms describe the owner.
+fn failed_moves(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Alarm> {
+    let owner = view.owner(&ip.name).map(|owner| owner.node);
+    let standbys = view
+        .spec
+        .candidates(ip)
+        .filter(|node| Some(node.id) != owner);
+    let alarms = standbys.filter_map(|node| {
+        Some(Alarm::MoveFailed {
+            why: view.state.move_failure(&ip.name, node.id)?.to_owned(),
+            ip: ip.name.clone(),
+            node: node.id,
+        })
+    });
+    alarms.collect()
 }
 
 /// Returns the raised alarms about failing probes whose address is moving. Only the end of the move

@@ -41,7 +41,7 @@ pub(crate) fn explain(
             .owner(name)
             .map(|owner| explain_owner(view, leads, ip, owner)),
         quiet: if moving.is_some() {
-            Vec::new()
+            overdue_route(view, ip).into_iter().collect()
         } else {
             no_move_reasons(view, leads, ip)
         },
@@ -96,6 +96,11 @@ fn moving(view: &View<'_>, ip: &FloatingIpSpec) -> Option<MoveExplanation> {
         step: operation.current(),
         waiting_for: journal::next(view, ip, operation).waiting_for,
     })
+}
+
+fn overdue_route(view: &View<'_>, ip: &FloatingIpSpec) -> Option<NoMoveReason> {
+    let why = provider_calls::pending(view, ip)?;
+    provider_calls::is_overdue(view, &ip.name).then_some(NoMoveReason::FailoverPending { why })
 }
 
 /// Returns the reasons why the address is not being moved. Only the leader decides on moves, so

@@ -21,7 +21,8 @@ pub struct Explanation {
     pub owner: Option<OwnerExplanation>,
     /// The running move.
     pub moving: Option<MoveExplanation>,
-    /// Reasons why the address is not being moved; empty during a move.
+    /// Reasons why the address is not being moved; empty during a move, unless its provider is
+    /// overdue.
     pub quiet: Vec<NoMoveReason>,
     /// Whether the address could fail over now, if its owner died.
     pub failover: Forecast,

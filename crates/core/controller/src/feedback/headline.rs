@@ -4,11 +4,13 @@
 use super::explanation::Forecast;
 use super::notice::{Alarm, Drift};
 use super::problems::{self, Cause, Problem};
-use super::{certificates, explain};
+use super::{certificates, explain, untested};
 use crate::evidence::grade::{self, Impact};
 use crate::evidence::routes;
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
+use crate::moves::receivers;
+use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::{FloatingIpName, NodeId, RouteId};
 
 /// The leader's summary of the cluster.
@@ -24,6 +26,10 @@ pub struct Summary {
     pub lacks_certificate: bool,
     /// The open and served addresses that have another entrance beside them.
     pub served_entrances: Vec<FloatingIpName>,
+    /// For each address, the nodes at which its clients may still arrive.
+    pub receivers: BTreeMap<FloatingIpName, BTreeSet<NodeId>>,
+    /// For each address, what its failover needs and nothing has tested.
+    pub untested: BTreeMap<FloatingIpName, Vec<String>>,
 }
 
 /// The most important fact about the cluster.
@@ -111,12 +117,19 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
         problems.insert(0, problems::no_failover(view, why));
     }
 
+    let ips = || view.spec.floating_ips.iter();
     Summary {
         headline,
         problems,
         unable: unable.collect(),
         lacks_certificate: certificates::are_missing(view),
         served_entrances: served_entrances(view),
+        receivers: ips()
+            .map(|ip| (ip.name.clone(), receivers::of(view, ip)))
+            .collect(),
+        untested: ips()
+            .map(|ip| (ip.name.clone(), untested::lines(view, ip)))
+            .collect(),
     }
 }
 

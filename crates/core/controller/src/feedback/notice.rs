@@ -96,6 +96,13 @@ pub enum Alarm {
         ip: FloatingIpName,
         operation: OperationId,
     },
+    /// The last move of an address to this standby did not bring the clients there.
+    MoveFailed {
+        ip: FloatingIpName,
+        node: NodeId,
+        /// The step that failed, in one line.
+        why: String,
+    },
     /// The committed owner, the held address, the external probes and the announcements are
     /// inconsistent.
     Drift {
@@ -190,12 +197,13 @@ pub enum Alarm {
 
 impl Alarm {
     /// The names of all alarms.
-    pub const NAMES: [&'static str; 23] = [
+    pub const NAMES: [&'static str; 24] = [
         "redundancy-lost",
         "no-standby",
         "not-served",
         "breaker-open",
         "not-verified",
+        "move-failed",
         "drift",
         "address-conflict",
         "failover-pending",
@@ -240,6 +248,7 @@ impl Alarm {
             Self::NoStandby { ip }
             | Self::NotServed { ip, .. }
             | Self::NotVerified { ip, .. }
+            | Self::MoveFailed { ip, .. }
             | Self::Drift { ip, .. }
             | Self::AddressConflict { ip, .. }
             | Self::FailoverPending { ip }

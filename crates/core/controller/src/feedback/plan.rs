@@ -2,6 +2,8 @@
 
 use super::prediction::{self, Prediction};
 use crate::evidence::view::View;
+use crate::moves::provider_calls::ProviderProgress;
+use crate::moves::receivers;
 use crate::moves::rule_result::RuleResult;
 use crate::moves::{journal, manual_moves, owner_state};
 use crate::operator::OperatorRefusal;
@@ -46,6 +48,8 @@ pub struct Plan {
     pub failed_relays: Vec<NodeId>,
     /// The nodes that carry connections from before earlier moves, with their number.
     pub keepers: Vec<(NodeId, u32)>,
+    /// The nodes besides the owner at which clients may still arrive.
+    pub other_receivers: Vec<NodeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,7 +105,11 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         .filter(has_failed)
         .collect();
 
+    let mut other_receivers = receivers::of(view, ip);
+    other_receivers.retain(|node| owner.is_none_or(|owner| owner.node != *node));
+
     Ok(Plan {
+        other_receivers: other_receivers.into_iter().collect(),
         keeps_connections: tries_to_keep && failed_relays.is_empty(),
         failed_relays,
         streams: load.map_or(0, |load| load.streams),
@@ -172,7 +180,7 @@ fn outage(
     } else {
         fence.at_most
     };
-    Prediction::by_timings(wait + prediction::usual_handover(view, ip))
+    prediction::usual_handover(view, ip).after(wait)
 }
 
 /// Time to commit and apply one command if no failure occurs.
@@ -242,8 +250,12 @@ fn steps(
     fence: &MovePlanStep,
     commit: Duration,
 ) -> Vec<MovePlanStep> {
-    // The limit also covers the API calls that make a hosting provider reroute the address, if any.
-    let observe = journal::observe_limit(view, ip.provider.needs_calls());
+    let provider = if ip.provider.needs_calls() {
+        ProviderProgress::Working
+    } else {
+        ProviderProgress::NotNeeded
+    };
+    let observe = journal::observe_limit(view, provider);
     let step = |step, what: &str, at_most| MovePlanStep {
         step,
         what: what.to_owned(),
@@ -291,7 +303,7 @@ fn steps(
     steps.push(step(
         Step::Verify,
         "another node reaches the address and sees the new token",
-        view.timing.verify_timeout(),
+        journal::verify_limit(view, ip),
     ));
     steps
 }

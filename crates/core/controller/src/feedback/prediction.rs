@@ -4,6 +4,7 @@
 use crate::evidence::links;
 use crate::evidence::view::View;
 use crate::evidence::voters::{self, VoterCount};
+use crate::moves::placement::RESTART_WAIT;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::failover_stats::{DurationPercentiles, MoveTrigger};
@@ -14,7 +15,7 @@ use twinsite_model::{FailoverStats, NodeId};
 pub struct Prediction {
     /// The estimated duration.
     pub about: Duration,
-    /// Number of past moves whose median gave the estimate; 0 if it is based on the timings alone.
+    /// Number of past moves that gave the estimate; 0 if it is based on the timings alone.
     pub moves: u32,
 }
 
@@ -24,10 +25,18 @@ impl Prediction {
         Self { about, moves: 0 }
     }
 
-    fn measured(spread: DurationPercentiles, beside: Duration) -> Self {
+    fn measured(spread: DurationPercentiles) -> Self {
         Self {
-            about: spread.median + beside,
+            about: spread.median,
             moves: u32::try_from(spread.count).unwrap_or(u32::MAX),
+        }
+    }
+
+    /// Adds a wait that precedes the predicted time.
+    pub(crate) fn after(self, wait: Duration) -> Self {
+        Self {
+            about: wait + self.about,
+            ..self
         }
     }
 }
@@ -35,15 +44,28 @@ impl Prediction {
 /// Usual time of a commit: a round trip between two sites, and a write to disk.
 const USUAL_COMMIT_TIME: Duration = Duration::from_millis(10);
 
-/// Estimates the time from the fence until the target holds the address: four commits, and the call
-/// of a provider.
-pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Duration {
-    let provider = if ip.provider.needs_calls() {
-        view.timing.provider_call
-    } else {
-        Duration::ZERO
-    };
-    4 * USUAL_COMMIT_TIME + provider
+/// Time that providers state for a move. It stands in until one is measured.
+const DOCUMENTED_PROVIDER_TIME: Duration = Duration::from_mins(1);
+
+/// Estimates the time from the fence until the clients arrive at the target: four commits, or the
+/// work of a provider.
+pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Prediction {
+    if !ip.provider.needs_calls() {
+        return Prediction::by_timings(4 * USUAL_COMMIT_TIME);
+    }
+
+    // The slowest candidate counts, because any of them may be the target.
+    let candidates = view.spec.candidates(ip);
+    let measured: Vec<_> = candidates
+        .filter_map(|node| view.state.move_result(&ip.name, node.id)?.took)
+        .collect();
+    match measured.iter().max() {
+        Some(took) => Prediction {
+            about: *took,
+            moves: u32::try_from(measured.len()).unwrap_or(u32::MAX),
+        },
+        None => Prediction::by_timings(DOCUMENTED_PROVIDER_TIME),
+    }
 }
 
 /// Predicts the outage of a move whose owner releases the address: after a crash, or as planned.
@@ -53,9 +75,19 @@ pub(crate) fn after_release(
     failover_stats: &FailoverStats,
     trigger: MoveTrigger,
 ) -> Prediction {
+    // The statistics mix all addresses, and a provider takes far longer than the cluster.
+    if ip.provider.needs_calls() {
+        let wait = if trigger == MoveTrigger::Released {
+            RESTART_WAIT
+        } else {
+            Duration::ZERO
+        };
+        return usual_handover(view, ip).after(wait);
+    }
+
     match failover_stats.handover(trigger) {
-        Some(handover) => Prediction::measured(handover, Duration::ZERO),
-        None => Prediction::by_timings(usual_handover(view, ip)),
+        Some(handover) => Prediction::measured(handover),
+        None => usual_handover(view, ip),
     }
 }
 
@@ -66,10 +98,11 @@ pub(crate) fn after_silence(
     ip: &FloatingIpSpec,
     failover_stats: &FailoverStats,
 ) -> Prediction {
-    match failover_stats.arrival() {
-        Some(arrival) => Prediction::measured(arrival, view.timing.wait()),
-        None => Prediction::by_timings(view.timing.wait() + usual_handover(view, ip)),
-    }
+    let arrival = match failover_stats.arrival() {
+        Some(arrival) if !ip.provider.needs_calls() => Prediction::measured(arrival),
+        _ => usual_handover(view, ip),
+    };
+    arrival.after(view.timing.wait())
 }
 
 /// Number of round trips to a quorum in a failover: three commits, and two quorum rounds for the

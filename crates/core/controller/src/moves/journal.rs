@@ -9,7 +9,8 @@
 use super::next::NextAction;
 use super::owner_state::{self, OwnerState};
 use super::placement::{self, Preference};
-use super::provider_calls::{self, Route};
+use super::provider_calls::{self, ProviderProgress, Route};
+use super::results;
 use super::rules::{self, MoveUrgency};
 use crate::evidence::grade::{self, Outside};
 use crate::evidence::view::View;
@@ -24,13 +25,24 @@ use twinsite_model::{
 const FIRST_REPORTS: &str = "the nodes to report to the new leader";
 
 /// Timeout for the target to report that it holds the address. The move then continues anyway.
-pub(crate) fn observe_limit(view: &View<'_>, routed: bool) -> Duration {
+pub(crate) fn observe_limit(view: &View<'_>, progress: ProviderProgress) -> Duration {
     let held = (2 * view.timing.lease).max(Duration::from_secs(2));
-    if routed {
-        held.max(provider_calls::move_limit(view))
-    } else {
-        held
+    match progress {
+        ProviderProgress::NotNeeded => held,
+        ProviderProgress::Idle => held.max(provider_calls::move_limit(view)),
+        ProviderProgress::Working => held.max(provider_calls::task_limit(view)),
     }
+}
+
+/// Timeout for an observer to reach the new owner. A provider may deliver the packets to neither
+/// host for a while.
+pub(crate) fn verify_limit(view: &View<'_>, ip: &FloatingIpSpec) -> Duration {
+    let gap = if ip.provider.needs_calls() {
+        2 * view.timing.provider_call
+    } else {
+        Duration::ZERO
+    };
+    view.timing.verify_timeout() + gap
 }
 
 /// Timeout for the announcements to settle. The move then continues anyway.
@@ -209,7 +221,7 @@ impl Journal<'_> {
 
         let target = self.view.name(self.operation.target);
         let routed = self.ip.provider.needs_calls();
-        let limit = observe_limit(self.view, routed);
+        let limit = observe_limit(self.view, provider_calls::progress(self.view, self.ip));
 
         let progress = if held != self.operation.token {
             StepProgress::WaitingFor(format!("{target} to hold the address"))
@@ -222,7 +234,7 @@ impl Journal<'_> {
                 "{target} is seen to hold the address, and the provider to route it there"
             ))
         } else {
-            let why = provider_calls::no_caller_reason(self.view, self.ip)
+            let why = provider_calls::obstacle(self.view, self.ip)
                 .map(|why| format!(" ({why})"))
                 .unwrap_or_default();
             StepProgress::WaitingFor(format!(
@@ -281,8 +293,22 @@ impl Journal<'_> {
             ),
         };
 
-        let limit = self.view.timing.verify_timeout();
+        let limit = verify_limit(self.view, self.ip) + self.route_lag();
         self.settle(Step::Verify, None, limit, progress)
+    }
+
+    /// Returns for how long in this step the packets have gone to a former owner, although the
+    /// provider shows the new route.
+    fn route_lag(&self) -> Duration {
+        let is_shown = self.ip.provider.needs_calls()
+            && provider_calls::route(self.view, &self.ip.name) == Route::To(self.operation.target);
+        if !is_shown {
+            return Duration::ZERO;
+        }
+
+        let until = Outside::of(self.view, self.ip).other_node_responded_until();
+        let lag = until.map_or(Duration::ZERO, |until| until.since(self.since()));
+        lag.min(provider_calls::task_limit(self.view))
     }
 
     /// Finishes a step when its condition holds or its time is up. Then starts the next step or
@@ -303,12 +329,21 @@ impl Journal<'_> {
             ),
             StepProgress::WaitingFor(missing) => return NextAction::wait(Some(limit), missing),
         };
-        let after = match (then, result) {
-            (Some(next), _) => self.start(next),
-            (None, StepResult::Done) => self.close(Outcome::Verified),
-            (None, _) => self.close(Outcome::Unverified),
-        };
-        NextAction::propose([self.finish(step, result, &detail), after])
+
+        let (view, ip, operation) = (self.view, self.ip, self.operation);
+        let mut commands = vec![self.finish(step, result, &detail)];
+        match (then, result) {
+            (Some(next), _) => commands.push(self.start(next)),
+            (None, StepResult::Done) => {
+                commands.extend(results::passed(view, ip, operation));
+                commands.push(self.close(Outcome::Verified));
+            }
+            (None, _) => {
+                commands.extend(results::failed(view, ip, operation, &detail));
+                commands.push(self.close(Outcome::Unverified));
+            }
+        }
+        NextAction::propose(commands)
     }
 
     /// Whether the target can still take the address. Never returns `Unknown`: the caller turns

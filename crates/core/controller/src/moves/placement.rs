@@ -30,7 +30,7 @@ use twinsite_model::{
 pub(crate) const RETRY_DELAY_AFTER_ABORT: Duration = Duration::from_mins(10);
 
 /// Maximum time that a service manager takes to restart a node after a crash.
-const RESTART_WAIT: Duration = Duration::from_secs(10);
+pub(crate) const RESTART_WAIT: Duration = Duration::from_secs(10);
 
 /// A reason to move, with its evidence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -164,6 +164,8 @@ struct Rank {
     is_unprepared: bool,
     runs_fatal_version: bool,
     is_last_choice: bool,
+    /// The last move to it did not bring the clients there.
+    has_failed_move: bool,
     /// Its site has fewer healthy upstreams than the policy demands.
     is_at_unhealthy_site: bool,
     /// It does not reach the session store, although another node does.
@@ -498,6 +500,7 @@ pub(crate) fn ranked<'a>(
             runs_fatal_version: preference.fatal_version.is_some()
                 && preference.fatal_version == version(node),
             is_last_choice: preference.last == Some(node.id),
+            has_failed_move: view.state.move_failure(&ip.name, node.id).is_some(),
             is_at_unhealthy_site: healthy_at(&node.site) < view.healthy_min(),
             lacks_store: rules::lacks_store(view, node),
             is_degraded: rules::is_degraded(view, node) || unsound.contains_key(&node.id),

@@ -14,8 +14,8 @@ use crate::report::{ProviderDigest, ProviderView, RoutingView};
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    BootTime, Command, DisabledRule, FloatingIpName, Format, NodeId, Owner, ProviderCall,
-    ProviderCallId, ProviderCallOutcome,
+    BootTime, Command, DisabledRule, FloatingIpName, Format, NodeId, Operation, Owner,
+    ProviderCall, ProviderCallId, ProviderCallOutcome, Step,
 };
 
 /// Pause between provider calls, so that a rejecting provider is not flooded. It is longer once
@@ -24,9 +24,62 @@ fn pause(view: &View<'_>, is_any_able: bool) -> Duration {
     view.timing.provider_call / if is_any_able { 4 } else { 1 }
 }
 
-/// Time allowed for a provider to move an address. A task takes about a minute, sometimes several.
+/// Pause after a task of the provider has failed. Its cause rarely ends within seconds.
+fn pause_after_failed_task(view: &View<'_>, is_any_able: bool) -> Duration {
+    view.timing.provider_call * if is_any_able { 1 } else { 2 }
+}
+
+/// Time allowed for a move while the provider is not known to work on it.
 pub(crate) fn move_limit(view: &View<'_>) -> Duration {
     12 * view.timing.provider_call
+}
+
+/// Time allowed for a provider that works on a move. That is ten minutes by default, for which
+/// OVH's own command line waits.
+pub(crate) fn task_limit(view: &View<'_>) -> Duration {
+    60 * view.timing.provider_call
+}
+
+/// What the provider of an address does about a move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProviderProgress {
+    /// The address has no provider.
+    NotNeeded,
+    /// The provider has no task, or no node can ask it.
+    Idle,
+    Working,
+}
+
+pub(crate) fn progress(view: &View<'_>, ip: &FloatingIpSpec) -> ProviderProgress {
+    if !ip.provider.needs_calls() {
+        ProviderProgress::NotNeeded
+    } else if route(view, &ip.name) == Route::Unsettled && no_caller_reason(view, ip).is_none() {
+        ProviderProgress::Working
+    } else {
+        ProviderProgress::Idle
+    }
+}
+
+/// Whether a move has waited so long for its provider that operators must hear of it.
+pub(crate) fn is_overdue(view: &View<'_>, ip: &FloatingIpName) -> bool {
+    let is_observing = view.operation(ip).and_then(Operation::current) == Some(Step::Observe);
+    let since = view.leader_term.timeline.step_since(ip);
+    is_observing && since.is_some_and(|since| view.now >= since + move_limit(view))
+}
+
+/// Returns the last call for an address, if the provider has accepted it and its task has failed.
+pub(crate) fn call_with_failed_task(
+    view: &View<'_>,
+    ip: &FloatingIpName,
+) -> Option<ProviderCallId> {
+    let last = last_call(view, ip);
+    let has_made_call = |node| {
+        let call = view.observed(node, ip).and_then(|seen| seen.call);
+        call == Some((last, ProviderCallOutcome::Accepted))
+    };
+    let has_failed = unable(view, ip).any(|(node, _)| has_made_call(node))
+        && route(view, ip) != Route::Unsettled;
+    has_failed.then_some(last)
 }
 
 /// Returns the next action for the routing of an address.
@@ -193,6 +246,14 @@ pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<S
     })
 }
 
+/// Returns what keeps the provider from moving an address, as far as any node knows.
+pub(crate) fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
+    no_caller_reason(view, ip).or_else(|| {
+        let (node, why) = unable(view, &ip.name).next()?;
+        Some(format!("{}: {why}", view.name(node)))
+    })
+}
+
 /// Returns the reason why a move requested now would fail at the provider, or `None` if some node's
 /// credentials work.
 pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
@@ -349,9 +410,14 @@ fn assign_call(
     let is_any_able = callers.iter().any(|node| !is_unable(view, ip, *node));
     callers.retain(|node| !is_any_able || !is_unable(view, ip, *node));
 
-    let pause_end = idle_since.map_or(BootTime::default(), |since| {
-        since + pause(view, is_any_able)
-    });
+    // A move to another owner need not wait for the failure of this one.
+    let failed_task = view.leader_term.placement.failed_tasks.get(ip);
+    let failed_task = failed_task.filter(|task| task.call == last && task.token == owner.token);
+    let pause_end = match (failed_task, idle_since) {
+        (Some(task), _) => task.noticed_at + pause_after_failed_task(view, is_any_able),
+        (None, Some(since)) => since + pause(view, is_any_able),
+        (None, None) => BootTime::default(),
+    };
     let is_first_call = last == ProviderCallId(0);
     if !is_first_call && view.now < pause_end {
         return NextAction::wait(

@@ -2,6 +2,7 @@
 //!
 //! The function of each rule returns whether the move may begin, and a reason for operators.
 
+use super::provider_calls::Route;
 use super::rule_result::RuleResult;
 use super::{breaker, provider_calls};
 use crate::evidence::contact::Contact;
@@ -44,7 +45,7 @@ pub(crate) fn evaluate(
         SafetyRule::TargetReady => target_ready(view, ip, target, urgency),
         SafetyRule::NotPaused => not_paused(view, kind, urgency),
         SafetyRule::BreakerClosed => breaker_closed(view, ip, kind, urgency),
-        SafetyRule::ProviderReady => provider_ready(view, ip, urgency),
+        SafetyRule::ProviderReady => provider_ready(view, ip, target, urgency),
     };
 
     let result = |rule| {
@@ -320,8 +321,18 @@ fn breaker_closed(
 /// Draining an address that no node can then move at the provider would cause an outage. An
 /// unserved address is exempt: its move is committed, and completes as soon as the provider
 /// responds.
-fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: MoveUrgency) -> (bool, String) {
+fn provider_ready(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    target: &NodeSpec,
+    urgency: MoveUrgency,
+) -> (bool, String) {
     match provider_calls::unmovable(view, ip) {
+        // The way back from a failed move needs no call.
+        Some(_) if provider_calls::route(view, &ip.name) == Route::To(target.id) => (
+            true,
+            format!("the provider still routes it to {}", target.name),
+        ),
         Some(why) if urgency.unserved => (
             true,
             format!("{why}; allowed because the address is currently unserved"),

@@ -74,6 +74,8 @@ pub struct ObserverView {
     pub candidates: BTreeMap<NodeId, PathQuality>,
     /// The same for the ports of the floating IP that `candidates` does not cover.
     pub candidate_ports: BTreeMap<(NodeId, u16), PathQuality>,
+    /// Result of the probes of the address's ports at the other candidates' private addresses.
+    pub private_ports: BTreeMap<(NodeId, u16), PathQuality>,
     /// Result of the last small probe of each port of the address. An older node sends none.
     pub ports: BTreeMap<u16, PathQuality>,
     /// Time for which a port has been silent.

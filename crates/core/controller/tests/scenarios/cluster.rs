@@ -18,7 +18,7 @@ use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
     BootTime, CertificateSerial, ClusterSpec, Command, FloatingIpName, HardwareAddress,
     Incarnation, MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Owner, Profile, Proposal,
-    ProviderCallOutcome, Revision, SafetyRule, State, Step, WallTime,
+    ProviderCallOutcome, Revision, SafetyRule, State, Step, Token, WallTime,
 };
 
 /// Length of one time step.
@@ -68,7 +68,21 @@ pub(crate) struct Provider {
     pub(crate) slow: bool,
     /// Whether the provider rejects calls.
     pub(crate) refuses: bool,
+    /// Whether the task of an accepted call fails.
+    pub(crate) fails_tasks: bool,
+    /// Nodes that know the reason of a failed task.
+    told_of_failure: BTreeSet<NodeId>,
+    pub(crate) packets: PacketWay,
     calls: ProviderCalls,
+}
+
+/// Where the packets to a routed address go.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PacketWay {
+    #[default]
+    ToOwner,
+    To(NodeId),
+    Nowhere,
 }
 
 pub(crate) struct Cluster {
@@ -168,12 +182,19 @@ impl Provider {
             .flatten()
         {
             Some(_) if self.slow => self.busy = true,
+            Some(_) if self.fails_tasks => drop(self.told_of_failure.insert(node)),
             to => self.to = to.or(self.to),
         }
 
         self.calls.report(node, entry, self.to, self.busy, view);
         if self.last_read.is_some() {
             view.routing.clone_from(&self.last_read);
+        }
+        if self.to == entry.owner.as_ref().map(|owner| owner.node) {
+            self.told_of_failure.clear();
+        }
+        if self.told_of_failure.contains(&node) {
+            view.provider = unable("the destination refused the route");
         }
         if self.bars.contains(&node) {
             view.provider = unable("the key may not move it");
@@ -468,14 +489,19 @@ impl Cluster {
                 self.provider.observe(node, entry, seen);
             }
 
+            let is_unreachable = self.unreachable.contains(&owner.node)
+                || !self.acts(owner)
+                || self.provider.packets == PacketWay::Nowhere;
             if owner.node == node {
                 seen.foreign_host = self.foreign_host;
                 seen.last_clients
                     .extend(self.client_port.map(|port| (port, Duration::ZERO)));
                 seen.held.take_if(|_| self.unable.contains(&node));
                 seen.drained.take_if(|_| !self.drains);
-            } else if self.outside && (self.unreachable.contains(&owner.node) || !self.acts(owner))
-            {
+            } else if let PacketWay::To(node) = self.provider.packets {
+                let token = Token::new(1, 1);
+                seen.outside = Some(OutsideView::Answered { node, token });
+            } else if self.outside && is_unreachable {
                 seen.outside = Some(OutsideView::Silent {
                     port: Some(80),
                     detail: "no answer within 1000 ms".to_owned(),

@@ -31,7 +31,9 @@ impl State {
 
     pub(super) fn reset_breaker(&mut self, by: &str) -> (Effect, Vec<Event>) {
         let has_failed = |ip: &FloatingIpState| ip.failed_owners != FailedOwners::default();
-        if self.automatic_failovers.is_empty() && !self.floating_ips.values().any(has_failed) {
+        let had_failed_moves = self.forget_failed_moves();
+        let has_failed_owners = self.floating_ips.values().any(has_failed);
+        if self.automatic_failovers.is_empty() && !has_failed_owners && !had_failed_moves {
             return (Effect::Unchanged, Vec::new());
         }
         self.automatic_failovers.clear();

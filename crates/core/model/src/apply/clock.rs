@@ -160,6 +160,9 @@ impl State {
                 .iter_mut()
                 .chain(former)
                 .for_each(|owner| change(&mut owner.since));
+            for result in ip.move_results.values_mut() {
+                change(&mut result.at);
+            }
         });
 
         for operation in self.history.iter_mut().map(Arc::make_mut) {

@@ -292,6 +292,7 @@ impl State {
 
         if let Some(former) = former {
             self.follow_tcp_servers(&former, &spec);
+            self.forget_outdated_move_results(&former, &spec);
         }
         self.forget_removed_upstreams_and_nodes(&spec);
 

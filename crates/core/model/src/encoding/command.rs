@@ -189,6 +189,17 @@ pub(super) fn write(command: &Command) -> Wire {
             ip: write_name(ip),
             why: why.clone(),
         }),
+        Command::RecordMoveResult {
+            ip,
+            node,
+            took,
+            failure,
+        } => Wire::RecordMoveResult(wire::RecordMoveResult {
+            ip: write_name(ip),
+            node: node.0,
+            took_nanos: took.map(write_nanos),
+            failure: failure.clone(),
+        }),
         Command::ChooseWriter { route, upstream } => Wire::ChooseWriter(wire::ChooseWriter {
             route: write_name(route),
             upstream: write_name(upstream),
@@ -423,6 +434,12 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         Wire::OpenEntrance(c) => Command::OpenEntrance {
             ip: read_name(c.ip, "ip")?,
             why: c.why,
+        },
+        Wire::RecordMoveResult(c) => Command::RecordMoveResult {
+            ip: read_name(c.ip, "ip")?,
+            node: NodeId(c.node),
+            took: c.took_nanos.map(read_nanos),
+            failure: c.failure,
         },
         Wire::ChooseWriter(c) => Command::ChooseWriter {
             route: read_name(c.route, "route")?,

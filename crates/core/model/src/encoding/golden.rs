@@ -84,6 +84,7 @@ fn states() -> Vec<(&'static str, State)> {
         ("state-outages", samples::state_with_outages()),
         ("state-route-outages", samples::state_with_route_outages()),
         ("state-writer", samples::state_with_writer()),
+        ("state-move-results", samples::state_with_move_results()),
     ]
 }
 

@@ -1,10 +1,11 @@
-//! Outages, trials and writers.
+//! Outages, closures, results of moves, trials and writers.
 
-use super::fields::{WireEnum, read_name, write_name};
+use super::fields::{WireEnum, read_name, read_nanos, write_name, write_nanos};
 use super::wire::log_outage::Route;
 use super::{DecodeError, wire};
-use crate::ids::{Revision, RouteName};
+use crate::ids::{NodeId, Revision, RouteName};
 use crate::state::closure::Closure;
+use crate::state::move_result::MoveResult;
 use crate::state::outage::{Outage, RouteId};
 use crate::state::trial::{Trial, TrialOutcome};
 use crate::state::writer::Writer;
@@ -61,6 +62,26 @@ pub(super) fn read_trial(trial: wire::SnapshotTrial) -> Result<Trial, DecodeErro
         outcome: TrialOutcome::read(trial.outcome)?,
         failure: trial.failure,
     })
+}
+
+pub(super) fn write_move_result(
+    (node, result): (&NodeId, &MoveResult),
+) -> wire::SnapshotMoveResult {
+    wire::SnapshotMoveResult {
+        node: node.0,
+        at_ms: result.at.0,
+        took_nanos: result.took.map(write_nanos),
+        failure: result.failure.clone(),
+    }
+}
+
+pub(super) fn read_move_result(stored: wire::SnapshotMoveResult) -> (NodeId, MoveResult) {
+    let result = MoveResult {
+        at: WallTime(stored.at_ms),
+        took: stored.took_nanos.map(read_nanos),
+        failure: stored.failure,
+    };
+    (NodeId(stored.node), result)
 }
 
 pub(super) fn write_closure(closure: &Closure) -> wire::SnapshotClosure {

@@ -235,6 +235,11 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
         ));
     }
 
+    let has_results = |ip: &wire::SnapshotFloatingIp| !ip.move_results.is_empty();
+    if format < Format::MOVE_RESULTS && state.floating_ips.iter().any(has_results) {
+        return Err(DecodeError::invalid("move_results", "this format has none"));
+    }
+
     Ok(())
 }
 
@@ -460,6 +465,11 @@ fn write_floating_ip((ip, entry): (&FloatingIpName, &FloatingIpState)) -> wire::
         errand: entry.call.as_ref().map(provider_call::write),
         failed_owners: write_failed_owners(&entry.failed_owners),
         closure: entry.closure.as_ref().map(records::write_closure),
+        move_results: entry
+            .move_results
+            .iter()
+            .map(records::write_move_result)
+            .collect(),
     }
 }
 
@@ -519,6 +529,9 @@ fn read_floating_ip(
             .transpose()?
             .unwrap_or_default(),
         closure: entry.closure.map(records::read_closure),
+        move_results: table(entry.move_results, "move_results", |stored| {
+            Ok(records::read_move_result(stored))
+        })?,
     };
     Ok((read_name(entry.ip, "ip")?, state))
 }

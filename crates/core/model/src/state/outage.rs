@@ -5,7 +5,7 @@
 
 use crate::format::Format;
 use crate::ids::{FloatingIpName, RouteName};
-use crate::operation::Operation;
+use crate::operation::{Operation, Outcome};
 use crate::state::State;
 use crate::time::WallTime;
 use std::collections::VecDeque;
@@ -154,6 +154,7 @@ impl State {
         // A move is recorded together with its first step, the decision.
         let began = operation.steps.first()?.started;
         let ended = operation.ended.map(|(at, _)| at);
+        let is_unverified = matches!(operation.ended, Some((_, Outcome::Unverified)));
         let outage_of_length = |length| Outage {
             ip: operation.ip.clone(),
             route: None,
@@ -178,6 +179,7 @@ impl State {
                 operation.is_planned() && ip.is_some_and(|ip| ip.provider.is_routed());
             return operation
                 .gap()
+                .filter(|_| !is_unverified)
                 .map(|gap| outage_of_length(if is_seamless { Duration::ZERO } else { gap }));
         }
 
@@ -188,12 +190,12 @@ impl State {
         };
         match self.outages.entries.iter().rfind(overlaps) {
             Some(outage) if outage.ended.is_some() => Some(outage.clone()),
-            // A finished move from an earlier owner, without a recorded outage, interrupted no
-            // client.
-            None if operation.from.is_some() && ended.is_some() => {
+            // A move from an earlier owner, without a recorded outage, interrupted no client.
+            None if operation.from.is_some() && ended.is_some() && !is_unverified => {
                 Some(outage_of_length(Duration::ZERO))
             }
-            // The outage or the move has not ended yet, or the move is a first placement.
+            // The outage or the move has not ended yet, nobody saw the clients arrive, or the move
+            // is a first placement.
             _ => None,
         }
     }

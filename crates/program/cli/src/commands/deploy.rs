@@ -52,7 +52,7 @@ use wanted::WantedHost;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   # A new cluster, or an upgrade
-  twinsite deploy --user root --package twinsite_0.18.0_amd64.deb
+  twinsite deploy --user root --package twinsite_0.19.0_amd64.deb
   # List the differences, and change nothing
   twinsite deploy --plan
   # After editing files in meet/hosts

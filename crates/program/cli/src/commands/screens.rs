@@ -366,6 +366,7 @@ fn a_plan_shows_steps_rules_and_the_refusal() {
         stranded_tunnels: 0,
         failed_relays: Vec::new(),
         moves_media: false,
+        other_receivers: Vec::new(),
         carried_connections: [("sbg-1".to_owned(), 3)].into(),
     };
     assert_screen("plan", &moves::plan_text(&plan));

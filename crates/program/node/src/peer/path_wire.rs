@@ -49,6 +49,7 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
         quality,
         candidates,
         candidate_ports,
+        private_ports,
         ports,
         silent_for,
     } = &view.observer;
@@ -79,6 +80,10 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
             .map(|(port, it)| probed(None, *port, *it))
             .chain(of_candidates)
             .collect(),
+        private_ports: private_ports
+            .iter()
+            .map(|((node, port), it)| probed(Some(node.0), *port, *it))
+            .collect(),
         silent_for_ms: silent_for.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
     }
 }
@@ -98,7 +103,12 @@ pub(super) fn with_paths(
             ..view
         });
     };
-    if message.candidates.len().max(message.ports.len()) > LIST_MAX {
+    let lengths = [
+        message.candidates.len(),
+        message.ports.len(),
+        message.private_ports.len(),
+    ];
+    if lengths.iter().any(|length| *length > LIST_MAX) {
         return Err(MalformedMessage("a list is too long"));
     }
 
@@ -143,6 +153,16 @@ pub(super) fn with_paths(
                 .insert((NodeId(node), port), result),
             None => observer.ports.insert(port, result),
         };
+    }
+
+    for probed in &message.private_ports {
+        let node = probed
+            .candidate
+            .ok_or(MalformedMessage("a private port has no node"))?;
+        let target = (NodeId(node), port_number(probed.port)?);
+        observer
+            .private_ports
+            .insert(target, quality(&probed.quality));
     }
 
     let last_routed_clients = clients(&message.last_routed_clients)?;
@@ -201,6 +221,7 @@ mod tests {
                     quality,
                     candidates,
                     candidate_ports: [((NodeId(3), 443), quality)].into(),
+                    private_ports: [((NodeId(3), 80), quality)].into(),
                     ports: [(80, quality)].into(),
                     silent_for: Some(Duration::from_millis(5)),
                 },

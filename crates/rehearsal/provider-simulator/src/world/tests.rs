@@ -248,3 +248,28 @@ proptest! {
         prop_assert_eq!(world.owner(), calls.last().unwrap().1);
     }
 }
+
+#[test]
+fn the_packets_can_follow_later_than_the_api_shows() {
+    let sbg = Some(server("sbg"));
+    for (how, at_once) in [("packets-later", vec![]), ("gap", vec![None])] {
+        let mut world = world(1, "50s");
+        let id = world.ask("sbg", at(0), &[ends(&format!("how={how} delay=1m"))]);
+        let network_changes = |world: &mut ProviderState, now| {
+            let mut targets = Vec::new();
+            while let EngineAction::Route(order) = world.next(now) {
+                targets.push(order.to.clone());
+                world.routed(order, Ok(()), now);
+            }
+            targets
+        };
+
+        assert_eq!(network_changes(&mut world, at(50)), at_once, "{how}");
+        assert_eq!((world.status(id), world.owner()), (Status::Done, "sbg"));
+        assert_eq!(network_changes(&mut world, at(109)), [], "{how}");
+        assert_eq!(
+            network_changes(&mut world, at(110)),
+            std::slice::from_ref(&sbg)
+        );
+    }
+}

@@ -1,4 +1,5 @@
-//! Makes new clients of a routed address wait while a reload replaces its listeners.
+//! Makes new clients of a routed address wait while a reload replaces its listeners, or its node
+//! is dead.
 //!
 //! Without a listener, the kernel refuses a client. A client that gets no answer tries again after
 //! a second.
@@ -30,6 +31,11 @@ impl HandshakeHold {
     pub fn begin(mut ports: Vec<SocketAddr>) -> io::Result<Self> {
         let listeners = HostListeners::read()?;
         ports.retain(|port| listeners.in_the_way(*port).next().is_some());
+        Self::at(ports)
+    }
+
+    /// Holds the clients of all these ports. Needs `CAP_NET_ADMIN`.
+    pub fn at(ports: Vec<SocketAddr>) -> io::Result<Self> {
         let rules = ports
             .iter()
             .flat_map(|port| OPENING_FLAGS.map(|flags| drop_opening(*port, flags)));
@@ -40,13 +46,22 @@ impl HandshakeHold {
         })
     }
 
+    pub fn ports(&self) -> &[SocketAddr] {
+        &self.ports
+    }
+
+    /// Returns those of the ports that have no listener.
+    pub fn without_listener(mut ports: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
+        if !ports.is_empty() {
+            let listeners = HostListeners::read()?;
+            ports.retain(|port| listeners.in_the_way(*port).next().is_none());
+        }
+        Ok(ports)
+    }
+
     /// Whether every port has a listener again.
     pub fn is_over(&self) -> bool {
-        HostListeners::read().is_ok_and(|all| {
-            self.ports
-                .iter()
-                .all(|port| all.in_the_way(*port).next().is_some())
-        })
+        Self::without_listener(self.ports.clone()).is_ok_and(|ports| ports.is_empty())
     }
 }
 

@@ -27,7 +27,8 @@ pub struct ProviderCallStatus {
     pub call: Option<(ProviderCallId, ProviderCallOutcome)>,
     /// Error of this node's last read.
     pub(super) read_error: Option<String>,
-    /// Error of this node's last provider call. Cleared once the address is routed to its owner.
+    /// Error of this node's last provider call, or of the task that it has followed. Cleared once
+    /// the address is routed to its owner.
     pub(super) call_error: Option<String>,
     /// Findings of the preflight check: reasons why the next call would fail.
     findings: Vec<String>,

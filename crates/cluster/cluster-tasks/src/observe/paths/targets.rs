@@ -16,6 +16,8 @@ pub(super) struct Targets {
     /// The own public addresses of the other candidates, and the further ports there.
     pub(super) candidates: BTreeMap<NodeId, ProbeTarget>,
     pub(super) candidate_ports: BTreeMap<(NodeId, u16), ProbeTarget>,
+    /// The address's ports at the other candidates that have no comparable address.
+    pub(super) private_ports: BTreeMap<(NodeId, u16), ProbeTarget>,
     /// The host that the operator has configured for testing the path. Its probes send no data.
     pub(super) probe_target: Option<ProbeTarget>,
 }
@@ -46,6 +48,7 @@ impl Targets {
         });
         let mut targets = Self {
             probe_target,
+            private_ports: private_ports(spec, ip, me, hosts),
             ..Self::default()
         };
 
@@ -102,9 +105,42 @@ impl Targets {
             .candidates
             .values()
             .chain(self.candidate_ports.values())
+            .chain(self.private_ports.values())
             .copied();
         of_hosts.chain(self.address).chain(self.probe_target)
     }
+}
+
+/// Returns the probes that test the firewalls of hosts without a comparable address. On a shared
+/// network, the clients' packets arrive like those from the other nodes.
+fn private_ports(
+    spec: &ClusterSpec,
+    ip: &FloatingIpSpec,
+    me: NodeId,
+    hosts: &BTreeMap<NodeId, Vec<IpAddr>>,
+) -> BTreeMap<(NodeId, u16), ProbeTarget> {
+    let is_voter = spec.node(me).is_some_and(|node| node.kind.votes());
+    if ip.provider.is_routed() || !is_voter {
+        return BTreeMap::new();
+    }
+
+    let lacks_comparable_address = |own: &Vec<IpAddr>| {
+        let is_compared = |own: &IpAddr| ip.gateway.is_none() && is_comparable(*own, ip.address);
+        !own.is_empty() && !own.iter().any(is_compared)
+    };
+    let nodes = spec
+        .candidates(ip)
+        .filter(|node| hosts.get(&node.id).is_some_and(lacks_comparable_address));
+
+    // The peer address is known to lead to that node, unlike another private one.
+    let mut targets = BTreeMap::new();
+    for node in nodes {
+        for &port in &ip.ports {
+            let target = ProbeTarget::HostPort((node.peer.ip(), port).into());
+            targets.insert((node.id, port), target);
+        }
+    }
+    targets
 }
 
 /// Whether probes of a host's own address can stand for those of a floating IP. A private address

@@ -10,6 +10,7 @@
 
 use super::flaw::{Evidence, Flaw, Grade, Impact};
 use super::observer::{Distance, Observer, Probe};
+use super::private_ports;
 use crate::evidence::links;
 use crate::evidence::view::View;
 use crate::report::{FloatingIpView, OutsideView, PathQuality};
@@ -400,6 +401,7 @@ impl<'a> Outside<'a> {
                 Some(Self::standby_fault(observer, node, probe))
             });
 
+        let fault = fault.or_else(|| private_ports::flaw(&self.view, self.ip, node));
         fault.or_else(|| {
             (!self.port_probes().any(is_reached))
                 .then(|| Flaw::unknown("no probe from outside reaches its own address"))
@@ -571,6 +573,33 @@ impl<'a> Outside<'a> {
     /// Whether observers report, and the large probes of none of them are good.
     pub(crate) fn doubts_large_packets(&self) -> bool {
         !self.observers.is_empty() && self.reached_from(Probe::Large).is_none()
+    }
+
+    pub(crate) fn has_observers(&self) -> bool {
+        !self.observers.is_empty()
+    }
+
+    /// Returns the last time at which the probes may have got responses from another node than the
+    /// owner.
+    pub(crate) fn other_node_responded_until(&self) -> Option<BootTime> {
+        let owner = self.view.owner(&self.ip.name)?.node;
+        let times = self.observers.iter().filter_map(|it| match it.outside {
+            OutsideView::Answered { node, .. } => (*node != owner).then_some(self.view.now),
+            OutsideView::Silent { .. } => it.silent_since,
+        });
+        times.max()
+    }
+
+    /// Returns the ports that no probe reaches at any of a standby's own addresses.
+    pub(crate) fn untested_ports(&self, node: NodeId) -> Vec<u16> {
+        let is_reached = |port: u16| {
+            let reaches =
+                |it: &Observer<'_>| it.at_host(node, Probe::Port(port)) == PathQuality::Good;
+            self.observers.iter().any(reaches)
+                || private_ports::is_reached(&self.view, self.ip, node, port)
+        };
+        let ports = self.ip.ports.iter().copied();
+        ports.filter(|port| !is_reached(*port)).collect()
     }
 
     /// Whether any observer or client reaches the owner.

@@ -3,7 +3,7 @@
 
 use crate::evidence::grade::{Evidence, Grade};
 use std::collections::{BTreeMap, BTreeSet};
-use twinsite_model::{BootTime, FloatingIpName, NodeId, OperationId, Token};
+use twinsite_model::{BootTime, FloatingIpName, NodeId, OperationId, ProviderCallId, Token};
 
 /// The leader's memory about the owners and candidates of the addresses.
 #[derive(Debug, Clone, Default)]
@@ -16,6 +16,8 @@ pub(crate) struct PlacementMemory {
     pub(crate) differences: BTreeMap<FloatingIpName, DifferenceTimers>,
     /// For each address, how long its owner has been free of faults.
     pub(crate) service_records: BTreeMap<FloatingIpName, ServiceRecord>,
+    /// For each routed address, the provider's last task that has failed.
+    pub(crate) failed_tasks: BTreeMap<FloatingIpName, FailedTask>,
     /// The addresses that their owners should announce again.
     pub(crate) unreached: BTreeSet<FloatingIpName>,
     /// Last time at which the Redis of the meeting servers was seen to be down.
@@ -39,10 +41,27 @@ impl PlacementMemory {
         true
     }
 
+    /// Records a failed task, unless its call is known already.
+    pub(crate) fn record_failed_task(&mut self, ip: &FloatingIpName, task: FailedTask) {
+        let is_known = |known: &FailedTask| known.call == task.call;
+        if !self.failed_tasks.get(ip).is_some_and(is_known) {
+            self.failed_tasks.insert(ip.clone(), task);
+        }
+    }
+
     /// Clears the last notice of an address.
     pub(crate) fn clear_notice(&mut self, ip: &FloatingIpName) {
         self.last_notices.remove(ip);
     }
+}
+
+/// A move that the provider has accepted, and then not carried out.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FailedTask {
+    pub(crate) call: ProviderCallId,
+    /// The owner's token when this leader learnt of the failure.
+    pub(crate) token: Token,
+    pub(crate) noticed_at: BootTime,
 }
 
 /// The record of the owner with this token, in this term.

@@ -28,6 +28,8 @@ pub(crate) enum Subject {
     Journal(FloatingIpName),
     /// The provider's routing of an address.
     Routing(FloatingIpName),
+    /// The results of moves that have ended.
+    MoveResults,
     /// The choice of the primary Redis.
     Redis,
     Incarnation(NodeId),

@@ -240,7 +240,7 @@ fn concerns(
                 ..
             } => old.media != new.media || old.sites != new.sites,
             Alarm::CertificateNotRenewed { .. } => certificates_changed(),
-            Alarm::EntranceClosed { .. } => false,
+            Alarm::EntranceClosed { .. } | Alarm::MoveFailed { .. } => false,
             _ => alarm.ip().is_some() && addresses_changed(),
         },
         // An operator sets a pause or withdraws a certificate. `Vacant` only says that no running

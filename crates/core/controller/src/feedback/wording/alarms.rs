@@ -17,6 +17,7 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
             "An address stays at an unhealthy site. An owner that serves nobody is still replaced."
         }
         Alarm::NotVerified { .. } => "Users may not reach the service.",
+        Alarm::MoveFailed { .. } => "A failover to that node may serve nobody.",
         Alarm::Drift {
             what: Drift::OutsideSilent | Drift::PortSilent { .. },
             ..
@@ -105,6 +106,11 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
         Alarm::NotVerified { ip, .. } => (
             format!("{ip} has not responded to external probes since its last move"),
             "See the line `outside` in `twinsite status`.",
+        ),
+        Alarm::MoveFailed { ip, node, why } => (
+            format!("The last move of {ip} to {} failed: {why}", name(*node)),
+            "Repair the cause. A verified move to that node then ends this warning, and so does \
+             `twinsite breaker reset`.",
         ),
         Alarm::Drift { ip, what } => (
             drift(ip, what, name),

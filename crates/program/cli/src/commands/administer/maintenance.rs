@@ -78,6 +78,8 @@ enum HostLoad {
     /// The host has a fixed entrance, which no operator has closed.
     Entrance(String),
     Moving(String),
+    /// A provider may still route the clients of this address to the host.
+    Receives(String),
     Carries(u32),
     Unknown,
 }
@@ -101,6 +103,11 @@ impl HostLoad {
             return Self::Owns(ip.name.clone());
         }
 
+        let health = response.health.iter();
+        if let Some(ip) = health.flat_map(|it| it.addresses_reaching(node)).next() {
+            return Self::Receives(ip.to_owned());
+        }
+
         let member = response
             .health
             .iter()
@@ -122,6 +129,10 @@ impl std::fmt::Display for HostLoad {
                  first"
             ),
             Self::Moving(ip) => write!(f, "waits for the move of {ip}"),
+            Self::Receives(ip) => write!(
+                f,
+                "may still get the clients of {ip}; `twinsite status` shows its route"
+            ),
             Self::Carries(0) => write!(f, "carries no connection"),
             Self::Carries(count) => write!(f, "{}", twinsite_api::view::carrying(*count)),
             Self::Unknown => write!(f, "does not report to a leader"),
@@ -154,6 +165,26 @@ mod tests {
         response.state.get_or_insert_default().floating_ips.push(ip);
         response.health.get_or_insert_default().members.push(member);
         HostLoad::of(&response, 3)
+    }
+
+    #[test]
+    fn a_former_owner_is_held_while_clients_may_arrive_there() {
+        let mut response = v1::GetStateResponse::default();
+        let health = response.health.get_or_insert_default();
+        health.truths.push(v1::FloatingIpTruth {
+            floating_ip: "public".to_owned(),
+            receivers: vec![1],
+            ..v1::FloatingIpTruth::default()
+        });
+        health.members.extend([1, 2].map(|id| v1::Member {
+            id,
+            carried_connections: Some(0),
+            ..v1::Member::default()
+        }));
+
+        let receives = HostLoad::Receives("public".to_owned());
+        assert_eq!(HostLoad::of(&response, 1), receives);
+        assert_eq!(HostLoad::of(&response, 2), HostLoad::Carries(0));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use super::ssh::Connection;
 use crate::bootstrap::ClusterFolder;
 use crate::commands::administer::folder_sync::{folder_client, follow_cluster};
 use crate::commands::connect::{agreed_spec, client_file, is_out_of_reach, stored_spec};
+use crate::commands::operate::moves::FOLLOW_MAX;
 use crate::error::CliError;
 use futures_util::future::join_all;
 use std::cell::RefCell;
@@ -22,7 +23,6 @@ use twinsite_model::{ClusterSpec, MoveKind};
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for a good headline if no host was changed.
 const UNCHANGED_TIMEOUT: Duration = Duration::from_secs(20);
-const MOVE_TIMEOUT: Duration = Duration::from_mins(5);
 /// Time for which a condition must hold. The leader's view lags behind the hosts.
 const STABLE_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -179,7 +179,7 @@ impl<'a> Cluster<'a> {
         let started = self.block_on(client.move_ip(MoveKind::Switchover, wanted));
         started.map_err(|error| format!("cannot move {ip}: {error}"))?;
 
-        self.wait_for(MOVE_TIMEOUT, Snapshot::running_move)
+        self.wait_for(FOLLOW_MAX, Snapshot::running_move)
     }
 }
 
@@ -233,6 +233,14 @@ impl Snapshot {
         ips.filter(|ip| ip.owner.as_ref().is_some_and(is_owner))
             .map(|ip| ip.name.as_str())
             .collect()
+    }
+
+    /// Returns an obstacle while the clients of an address that can move may arrive at a node.
+    pub(super) fn clients_at(&self, node: &NodeSpec) -> Option<String> {
+        let mut ips = self.state.floating_ips.iter().filter(|ip| !ip.fixed);
+        let reaching: Vec<_> = self.health.addresses_reaching(node.id.0).collect();
+        let ip = ips.find(|ip| reaching.contains(&ip.name.as_str()))?;
+        Some(format!("the clients of {} may still arrive there", ip.name))
     }
 
     /// Returns an obstacle while a node has not reported to the leader.

@@ -223,6 +223,7 @@ impl Host<'_> {
                 return Err(refusal(format!("the move of {ip} has failed")));
             }
         }
+        cluster.wait(|now| now.clients_at(node)).map_err(refusal)?;
         Ok(before)
     }
 
@@ -267,7 +268,8 @@ impl Host<'_> {
         let mut owners = cluster.movable_addresses().into_iter();
         let is_owner = owners.any(|(_, owner)| owner == node.name.as_str());
 
-        let would_interrupt = is_owner && self.plan.activation != Activation::Reload;
+        let has_clients = is_owner || now.clients_at(node).is_some();
+        let would_interrupt = has_clients && self.plan.activation != Activation::Reload;
         if is_heard && (would_interrupt || now.need_for(node).is_some()) {
             return Err("the cluster cannot spare the node for another restart".to_owned());
         }

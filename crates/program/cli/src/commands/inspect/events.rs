@@ -243,6 +243,8 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
                 ", of which {detection} ms until the fault was certain"
             ));
         }
+    } else if operation.outcome() == v1::Outcome::Unverified && operation.from.is_some() {
+        text.push_str("\n    outage   unknown");
     }
 
     for line in &operation.evidence {

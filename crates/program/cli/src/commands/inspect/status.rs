@@ -243,6 +243,7 @@ impl<'a> StatusScreen<'a> {
                 "lossy": probe.lossy,
             })).collect::<Vec<_>>(),
             "segment_only": truth.segment_only,
+            "untested": truth.untested,
             "provider": truth.provider.iter().map(provider_json).collect::<Vec<_>>(),
             "unable": truth.unable.iter().map(|unable| json!({
                 "node": unable.node_name,
@@ -488,6 +489,10 @@ impl<'a> StatusScreen<'a> {
                 "  UNABLE     {}\n",
                 self.view.without_known_reason(&line)
             ));
+        }
+
+        for untested in &truth.untested {
+            text.push_str(&format!("  untested   {untested}\n"));
         }
 
         if let Some(pending) = self.view.pending(&ip.name) {

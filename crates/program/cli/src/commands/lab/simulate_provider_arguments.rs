@@ -131,8 +131,8 @@ const FAULT_KINDS: &str = "Kinds:
   revoked-permission   action=ip:apiovh:move
   clock                ahead=5m, or behind=5m
   task-times           takes=5m, or as for `slow`
-  task-ends            how=customer-error|ovh-error|cancelled|stuck|late|not-routed|routed-later,
-                       percent, delay
+  task-ends            how=customer-error|ovh-error|cancelled|stuck|late|not-routed|routed-later|
+                       packets-later|gap, percent, delay
   move-by-hand         address=198.51.100.7, to=SERVER; like a manual move in the provider's console
 
 Every kind accepts after=5m (delay until it starts) and for=10m (duration).

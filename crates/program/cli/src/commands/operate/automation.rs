@@ -47,7 +47,8 @@ pub(crate) async fn breaker(command: &BreakerCommand) -> Result<Exit, CliError> 
 /// `breaker`.
 #[derive(Debug, Subcommand)]
 pub enum BreakerCommand {
-    /// Reset the count of automatic failovers, so that the breaker blocks no move
+    /// Reset the count of automatic failovers, so that the breaker blocks no move, and clear the
+    /// warnings of failed moves
     #[command(after_help = "Examples:
   # Look at the moves that opened the breaker, and then reset it
   twinsite events

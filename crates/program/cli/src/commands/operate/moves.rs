@@ -18,8 +18,9 @@ use twinsite_model::{FloatingIpName, Format, MoveKind, OperationId};
 
 /// Polling interval for a running move.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Maximum time to follow a move. The move itself continues afterwards.
-const FOLLOW_MAX: Duration = Duration::from_mins(10);
+/// Maximum time to follow a move. It covers a provider's task and the lag of its route, of ten
+/// minutes each. The move itself continues afterwards.
+pub(crate) const FOLLOW_MAX: Duration = Duration::from_mins(25);
 
 /// `twinsite switchover` and `twinsite failover`.
 pub(crate) async fn run(
@@ -138,11 +139,25 @@ async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, Cl
         output::json(&operation_json(&operation))?;
     } else {
         output::line(&operation_text(&operation))?;
+        if let Some(advice) = way_back(&operation) {
+            output::line(&advice)?;
+        }
     }
     Ok(if operation.outcome() == v1::Outcome::Verified {
         Exit::Done
     } else {
         Exit::Refused
+    })
+}
+
+/// Returns the command that undoes a move whose clients were not seen to arrive.
+pub(super) fn way_back(operation: &v1::Operation) -> Option<String> {
+    let former = operation.from.as_ref()?;
+    (operation.outcome() == v1::Outcome::Unverified).then(|| {
+        format!(
+            "clients may not reach {}; `twinsite switchover --ip {} --to {}` moves back",
+            operation.target_name, operation.floating_ip, former.node_name
+        )
     })
 }
 
@@ -209,6 +224,7 @@ fn show_plan(
             "keeps_connections": plan.keeps_connections,
             "stranded_tunnels": plan.stranded_tunnels,
             "failed_relays": plan.failed_relays,
+            "other_receivers": plan.other_receivers,
             "moves_media": plan.moves_media,
             "carried_connections": plan.carried_connections,
             "primaries": primaries.iter().map(TcpServer::json).collect::<Vec<_>>(),
@@ -299,6 +315,10 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
             "  kept      {node} {}",
             twinsite_api::view::carrying(*count)
         ));
+    }
+
+    for node in &plan.other_receivers {
+        lines.push(format!("  pending   clients may still arrive at {node}"));
     }
 
     if !plan.refusal.is_empty() {

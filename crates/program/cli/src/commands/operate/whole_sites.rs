@@ -149,6 +149,7 @@ impl Steps<'_> {
             )?;
         }
 
+        self.require_no_clients_outside(to).await?;
         self.move_redis(to).await?;
         let leaves = |member: &&v1::Member| {
             spec.node(NodeId(member.id))
@@ -165,6 +166,22 @@ impl Steps<'_> {
             }
         }
 
+        Ok(())
+    }
+
+    /// Refuses to go on while a provider may route clients to another site. An address may have had
+    /// its owner at `to` already, from a move that failed.
+    async fn require_no_clients_outside(&self, to: &SiteName) -> Result<(), CliError> {
+        let health = self.client.state().await?.health.unwrap_or_default();
+        for node in self.spec.nodes.iter().filter(|node| node.site != *to) {
+            if let Some(ip) = health.addresses_reaching(node.id.0).next() {
+                return Err(CliError::Refused(format!(
+                    "the clients of {ip} may still arrive at {}; see `twinsite status`, then run \
+                     this again",
+                    node.name
+                )));
+            }
+        }
         Ok(())
     }
 
@@ -422,9 +439,11 @@ impl Steps<'_> {
             return Ok(());
         }
 
+        let way_back = moves::way_back(&operation).map(|advice| format!("; {advice}"));
         Err(CliError::Refused(format!(
-            "the move of {} is not verified; see `twinsite status`, then run this again",
-            ip.name
+            "the move of {} is not verified{}; see `twinsite status`, then run this again",
+            ip.name,
+            way_back.unwrap_or_default()
         )))
     }
 

@@ -18,7 +18,7 @@ use twinsite_floating_ip::{
     ReplyRoute, installed_rules, remove_routed, remove_rules, route_replies,
 };
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{ClusterSpec, FloatingIpName};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
 use twinsite_node_config::checksum_file;
 use twinsite_node_config::config::NodeConfig;
 
@@ -89,6 +89,10 @@ impl NetworkReconciler {
                 } else if inputs_changed {
                     self.set_wanted(eligible_ips(spec, shared.node.me));
                 }
+                if inputs_changed {
+                    let me = (!is_removed).then_some(shared.node.me);
+                    self.record_waiting_ports(spec, me).await;
+                }
                 self.remove_excluded(spec, &shared);
 
                 // Other tasks of this process install rules too, and those must be removed one day.
@@ -111,6 +115,22 @@ impl NetworkReconciler {
             }
             record_task_progress();
             tokio::time::sleep(RECONCILE_INTERVAL).await;
+        }
+    }
+
+    /// Tells the guardian at which ports clients must wait if this node dies. A client that has
+    /// another entrance is better off with a refusal.
+    async fn record_waiting_ports(&self, spec: &ClusterSpec, me: Option<NodeId>) {
+        let eligible = me.into_iter().flat_map(|me| eligible_ips(spec, me));
+        let ports: Vec<_> = eligible
+            .filter(|ip| ip.provider.needs_calls() && spec.other_entrances(ip).next().is_none())
+            .flat_map(|ip| ip.ports.iter().map(|port| (ip.address, *port).into()))
+            .collect();
+
+        let data = self.config.data.clone();
+        let record = move || twinsite_guardian::record_waiting_ports(&data, &ports);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(record).await {
+            tracing::warn!(%error, "recording the routed ports for the guardian failed");
         }
     }
 

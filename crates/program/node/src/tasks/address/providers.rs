@@ -261,6 +261,10 @@ impl RoutedApi for SwappableRoutedApi {
         })
     }
 
+    fn task_failure(&self) -> Option<String> {
+        self.api()?.task_failure()
+    }
+
     fn poll_interval(&self, awaited: bool) -> Duration {
         self.api()
             .map_or(RECHECK_INTERVAL, |api| api.poll_interval(awaited))

@@ -286,6 +286,11 @@ pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
             .iter()
             .map(|node| name(Some(*node)))
             .collect(),
+        other_receivers: plan
+            .other_receivers
+            .iter()
+            .map(|node| name(Some(*node)))
+            .collect(),
         carried_connections: plan
             .keepers
             .iter()

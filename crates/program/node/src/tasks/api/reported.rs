@@ -204,7 +204,12 @@ pub(super) fn truths(
             && probers().next().is_some()
             && probers().all(|(_, view)| view.observer.beyond_router == Some(false));
 
+        let receivers = summary.and_then(|summary| summary.receivers.get(ip));
+        let untested = summary.and_then(|summary| summary.untested.get(ip));
+
         v1::FloatingIpTruth {
+            receivers: receivers.into_iter().flatten().map(|node| node.0).collect(),
+            untested: untested.cloned().unwrap_or_default(),
             floating_ip: ip.to_string(),
             provider: provider.collect(),
             held_by: held_by.collect(),

@@ -26,8 +26,8 @@ use twinsite_model::{
 /// One seed in this many has a run of this kind.
 const SEEDS_PER_RUN: u64 = 2;
 const EPISODES: usize = 6;
-/// The timeout of the step that waits for a provider, in units of `provider_call`.
-const PROVIDER_CALLS_PER_MOVE: u32 = 12;
+/// The timeout of the step that waits for a busy provider, in units of `provider_call`.
+const PROVIDER_CALLS_PER_MOVE: u32 = 60;
 const STEP: TrueTime = 2 * MS;
 /// The steps at which a fault can strike, with their counters. A move's other steps end within one
 /// commit.
@@ -202,12 +202,12 @@ impl MaintenanceRun {
         let is_slow =
             self.cluster.provider.routes(ip) && !self.was_slow && self.cluster.random.bool();
         let timing = self.cluster.plan.spec.timing();
+        let wait_limit = timing.outlast(PROVIDER_CALLS_PER_MOVE * timing.provider_call);
         if is_slow {
             // The route changes in one of the later steps, or after the end of the move.
-            let more = (2 * timing.verify_timeout()).mul_f64(self.cluster.random.f64());
-            self.cluster
-                .provider
-                .slow_down(timing.outlast(PROVIDER_CALLS_PER_MOVE * timing.provider_call) + more);
+            let later_steps = timing.verify_timeout() + 2 * timing.provider_call;
+            let more = (2 * later_steps).mul_f64(self.cluster.random.f64());
+            self.cluster.provider.slow_down(wait_limit + more);
             self.was_slow = true;
         }
 
@@ -226,7 +226,8 @@ impl MaintenanceRun {
             self.cluster
                 .count("moves that followed another immediately", number);
 
-            let deadline = Executor::now() + 3 * self.cluster.plan.convergence_timeout();
+            let deadline =
+                Executor::now() + nanos(wait_limit) + 3 * self.cluster.plan.convergence_timeout();
             while !self.has_moved(ip)
                 && Executor::now() < deadline
                 && self.cluster.oracle.has_no_violation()

@@ -72,6 +72,8 @@ struct Address {
     before: Vec<(TrueTime, NodeId)>,
     /// Tasks that are not finished.
     tasks: u32,
+    /// Whether the task that ended last had no effect.
+    has_failed_task: bool,
     /// Token and ID of the newest call that was sent.
     newest: Option<(Token, ProviderCallId)>,
     /// Calls in flight, each with the caller's kernel and its deadline on that clock.
@@ -357,6 +359,7 @@ impl SimProvider {
         };
 
         address.tasks -= 1;
+        address.has_failed_task = matches!(done, TaskEffect::Nothing);
         match done {
             TaskEffect::Nothing => {}
             TaskEffect::RoutedTo(node) => address.route(Some(node)),
@@ -488,6 +491,16 @@ impl RoutedApi for Api {
             SimRuntime::sleep(self.provider.time(|behaviour| behaviour.way_max)).await;
             seen.ok_or_else(|| RoutedError::Refused("no such address".to_owned()))
         })
+    }
+
+    fn task_failure(&self) -> Option<String> {
+        let has_failed = self
+            .provider
+            .state()
+            .addresses
+            .get(&self.ip)?
+            .has_failed_task;
+        has_failed.then(|| "the task failed".to_owned())
     }
 
     fn route<'a>(

@@ -224,6 +224,8 @@ mod tests {
             unable: Vec::new(),
             lacks_certificate: false,
             served_entrances: Vec::new(),
+            receivers: [].into(),
+            untested: [].into(),
         }
     }
 

@@ -1,0 +1,73 @@
+//! Records and forgets the results of moves.
+
+use super::Effect;
+use crate::event::Event;
+use crate::ids::{FloatingIpName, NodeId};
+use crate::spec::ClusterSpec;
+use crate::state::State;
+use crate::state::move_result::MoveResult;
+use crate::state::outage::CAUSE_LENGTH_MAX;
+use std::time::Duration;
+
+impl State {
+    /// Has no effect for an address or a node that has left the specification meanwhile.
+    pub(super) fn record_move_result(
+        &mut self,
+        ip: &FloatingIpName,
+        node: NodeId,
+        took: Option<Duration>,
+        failure: Option<&str>,
+    ) -> (Effect, Vec<Event>) {
+        let is_known =
+            |spec: &ClusterSpec| spec.floating_ip(ip).is_some() && spec.node(node).is_some();
+        if !self.spec.as_deref().is_some_and(is_known) {
+            return (Effect::Unchanged, Vec::new());
+        }
+
+        let result = MoveResult {
+            at: self.wall,
+            took: took.or_else(|| self.move_result(ip, node)?.took),
+            failure: failure.map(|why| why.chars().take(CAUSE_LENGTH_MAX).collect()),
+        };
+        // Applying a specification creates an entry for each of its addresses.
+        self.floating_ips[ip].move_results.insert(node, result);
+        (Effect::Done, Vec::new())
+    }
+
+    /// Drops the results of failed moves, and returns whether there were any. Their nodes are then
+    /// untested again.
+    pub(super) fn forget_failed_moves(&mut self) -> bool {
+        self.retain_move_results(|_, _, result| result.failure.is_none())
+    }
+
+    /// Drops the results that say nothing about `spec`: those of another address, provider or host.
+    pub(super) fn forget_outdated_move_results(
+        &mut self,
+        former: &ClusterSpec,
+        spec: &ClusterSpec,
+    ) {
+        let route = |spec: &ClusterSpec, ip: &FloatingIpName, node: NodeId| {
+            let ip = spec.floating_ip(ip)?;
+            let server = spec.node(node)?.provider_server.clone();
+            Some((ip.address, ip.provider, server))
+        };
+        self.retain_move_results(|ip, node, _| route(former, ip, node) == route(spec, ip, node));
+    }
+
+    /// Returns whether it has dropped a result.
+    fn retain_move_results(
+        &mut self,
+        keep: impl Fn(&FloatingIpName, NodeId, &MoveResult) -> bool,
+    ) -> bool {
+        let mut has_dropped = false;
+        for (ip, entry) in &self.floating_ips.clone() {
+            for (node, result) in &entry.move_results {
+                if !keep(ip, *node, result) {
+                    self.floating_ips[ip].move_results.remove(node);
+                    has_dropped = true;
+                }
+            }
+        }
+        has_dropped
+    }
+}

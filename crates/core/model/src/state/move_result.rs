@@ -1,0 +1,31 @@
+//! What the real moves of an address have shown about each candidate.
+//!
+//! No probe of a standby takes the way of a provider's route. Only a move tests that way, so its
+//! result outlives the history of moves.
+
+use super::State;
+use crate::ids::{FloatingIpName, NodeId};
+use crate::time::WallTime;
+use std::time::Duration;
+
+/// The result of the last move of an address to one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MoveResult {
+    /// Time at which the result was recorded.
+    pub at: WallTime,
+    /// The time from the assignment until the clients arrived, in the last move that measured it.
+    pub took: Option<Duration>,
+    /// Why the clients did not arrive; `None` if they did.
+    pub failure: Option<String>,
+}
+
+impl State {
+    pub fn move_result(&self, ip: &FloatingIpName, node: NodeId) -> Option<&MoveResult> {
+        self.floating_ips.get(ip)?.move_results.get(&node)
+    }
+
+    /// Returns why the last move of an address to a node has failed, if it has.
+    pub fn move_failure(&self, ip: &FloatingIpName, node: NodeId) -> Option<&str> {
+        self.move_result(ip, node)?.failure.as_deref()
+    }
+}
