@@ -19,7 +19,6 @@ mod leader_change;
 mod lease_rules;
 mod maintenance;
 mod manual_moves;
-mod move_results;
 mod network;
 mod outages;
 mod partial_failures;

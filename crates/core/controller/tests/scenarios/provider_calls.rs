@@ -1,6 +1,8 @@
 //! Routed addresses: one provider call at a time, under the owner's token, despite node and leader
 //! failures.
 
+mod move_results;
+
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
 use twinsite_controller::{
