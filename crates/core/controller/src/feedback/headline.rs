@@ -28,7 +28,7 @@ pub struct Summary {
     pub served_entrances: Vec<FloatingIpName>,
     /// For each address, the nodes at which its clients may still arrive.
     pub receivers: BTreeMap<FloatingIpName, BTreeSet<NodeId>>,
-    /// For each address, what its failover needs and nothing has tested.
+    /// For each address, the untested parts of its failover.
     pub untested: BTreeMap<FloatingIpName, Vec<String>>,
 }
 

@@ -1,4 +1,4 @@
-//! Names what a failover needs and nothing has tested. That is no fault, so it changes no grade.
+//! Lists the untested parts of a failover. Such a part is no fault, so it changes no grade.
 
 use crate::evidence::grade::{self, Outside};
 use crate::evidence::view::View;

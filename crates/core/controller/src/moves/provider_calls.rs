@@ -24,7 +24,7 @@ fn pause(view: &View<'_>, is_any_able: bool) -> Duration {
     view.timing.provider_call / if is_any_able { 4 } else { 1 }
 }
 
-/// Pause after a task of the provider has failed. Its cause rarely ends within seconds.
+/// Pause after a task of the provider has failed, so that the provider is not flooded with tasks.
 fn pause_after_failed_task(view: &View<'_>, is_any_able: bool) -> Duration {
     view.timing.provider_call * if is_any_able { 1 } else { 2 }
 }
@@ -40,7 +40,7 @@ pub(crate) fn task_limit(view: &View<'_>) -> Duration {
     60 * view.timing.provider_call
 }
 
-/// What the provider of an address does about a move.
+/// The state of a provider's work on a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProviderProgress {
     /// The address has no provider.

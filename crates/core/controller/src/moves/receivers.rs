@@ -1,6 +1,7 @@
-//! Where the clients of an address may still arrive. Whoever wants to stop a host asks this.
+//! The *receivers* of an address: the hosts at which its clients may still arrive. Commands check
+//! them before they stop a host.
 //!
-//! The agreed owner does not answer that question. A provider may route the clients to a former
+//! The agreed owner is not the only receiver. A provider may route the clients to a former
 //! owner long after the cluster has stopped waiting, and even after its API shows the new route.
 
 use super::provider_calls::{self, Route};

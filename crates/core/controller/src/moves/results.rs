@@ -25,8 +25,8 @@ pub(super) fn passed(
     record(view, ip, operation.target, took, None)
 }
 
-/// Returns the record of a move whose verification has timed out with this `detail`. A move that
-/// merely had no observer has shown nothing.
+/// Returns the record of a move whose verification has timed out with this `detail`. A move
+/// without an observer gets no record.
 pub(super) fn failed(
     view: &View<'_>,
     ip: &FloatingIpSpec,

@@ -147,7 +147,9 @@ pub(crate) struct Cluster {
     /// Time of the owner's last grant.
     pub(crate) granted_at: Duration,
     pub(crate) now: Duration,
-    /// The time from which the next beat includes reports. A new leader gets them at once.
+    /// Interval between reports. A test that times an event by the last report shortens it.
+    pub(crate) report_interval: Duration,
+    /// The time from which the next beat includes reports. An election resets it.
     reports_due_at: Duration,
     /// Length of one time step. Long tests with slow timings use a multiple of [`BEAT`].
     pub(crate) time_step: Duration,
@@ -252,6 +254,7 @@ impl Cluster {
             proposed: Vec::new(),
             granted_at: Duration::ZERO,
             now,
+            report_interval: REPORT_INTERVAL,
             reports_due_at: now,
             time_step: STEP,
             behind: None,
@@ -387,7 +390,7 @@ impl Cluster {
 
     fn beat(&mut self) {
         if self.now >= self.reports_due_at {
-            self.reports_due_at = self.now + REPORT_INTERVAL;
+            self.reports_due_at = self.now + self.report_interval;
             self.send_reports();
         }
         self.send_renewals();

@@ -8,7 +8,10 @@ use twinsite_model::{BootTime, MoveKind, MoveTarget, Profile};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn healthy() -> Cluster {
-    let mut cluster = Cluster::new(|spec| spec.profile = Profile::Wan);
+    let mut cluster = Cluster::unplaced(|spec| spec.profile = Profile::Wan);
+    cluster.report_interval = Duration::from_millis(25);
+    cluster.run_until("the address is placed", Cluster::is_settled);
+
     cluster.time_step = Duration::from_millis(25);
     cluster.run(10 * SECOND);
     assert_eq!(
@@ -37,7 +40,7 @@ fn a_lost_site_counts_from_the_last_sign_of_life() {
     let waited = cluster.run_until("the next owner", |it| it.owner_node() != Some(GRA_1));
     let (length, is_lower_bound) = recorded(&mut cluster);
     assert!(
-        length.abs_diff(waited) <= SECOND / 2 && !is_lower_bound,
+        length.abs_diff(waited) < SECOND / 2 && !is_lower_bound,
         "{length:?} for {waited:?}"
     );
 }
