@@ -9,7 +9,7 @@ use crate::error::{ProposeError, RaftStartError, RaftStopReason, ReadError, Wait
 use crate::identity::LocalIdentity;
 use crate::inbound::InboundHandler;
 use crate::log_store::LogStore;
-use crate::network::{Network, Peer, TimeoutFloors};
+use crate::network::{Network, Peer, SendingRules, SharedRules};
 use crate::options::RaftOptions;
 use crate::pb;
 use crate::raft_types::{Address, Command, CommittedLeaderId, Types};
@@ -61,7 +61,7 @@ pub(crate) struct RaftHandleState<RT: AsyncRuntime> {
     /// Whether the node is ready to participate.
     ready: watch::Sender<bool>,
     proposals: Semaphore,
-    timeout_floors: TimeoutFloors,
+    sending_rules: SharedRules<RT>,
 }
 
 impl<RT: AsyncRuntime> Clone for Consensus<RT> {
@@ -123,9 +123,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let seen = contents.snapshot.take();
         let reads = options.format_max;
         let machine = StateMachine::new(Arc::clone(&published), Arc::clone(&disk), seen, reads)?;
-        let timeout_floors = TimeoutFloors::default();
+        let sending_rules = SendingRules::shared();
         let network =
-            Network::<RT, T>::new(Arc::clone(&local), Arc::clone(&timeout_floors), transport);
+            Network::<RT, T>::new(Arc::clone(&local), Arc::clone(&sending_rules), transport);
         // A node without members asks the nodes with which it would found the cluster.
         let plan = if members.is_empty() {
             options.founding.as_slice()
@@ -161,7 +161,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             turns: Arc::new(ElectionSchedule::new(options.node)),
             node,
             membership: options.membership,
-            timeout_floors,
+            sending_rules,
             instance: watch::Sender::new(instance),
             wanted_timing: watch::Sender::new(options.timing),
             published,
@@ -279,11 +279,25 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let turns = &self.shared.turns;
         turns.record_fruitless_terms(status.term.saturating_sub(committed_term));
 
+        let acknowledged = metrics.borrow_watched().last_quorum_acked.map(|at| *at);
+        self.follow_quorum(&status, acknowledged);
+
         self.shared.status.send_if_modified(|current| {
             let is_new = *current != status;
             *current = status;
             is_new
         });
+    }
+
+    /// Tells the network whether this node leads, and when a quorum last acknowledged that.
+    fn follow_quorum(&self, status: &RaftStatus, acknowledged: Option<RT::Instant>) {
+        let timing = self.timing();
+        let periods = &mut self.shared.sending_rules.lock().quiet_periods;
+        if status.is_leader {
+            periods.record_leader(status.term, acknowledged, &timing);
+        } else {
+            periods.record_follower();
+        }
     }
 
     /// Commits and applies a command. Works on the leader only, and times out after
@@ -412,7 +426,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let floors = round_trips
             .into_iter()
             .map(|(peer, time)| (peer, time.saturating_mul(2).min(limit)));
-        *self.shared.timeout_floors.lock() = floors.collect();
+        self.shared.sending_rules.lock().timeout_floors = floors.collect();
     }
 
     /// Commits a batch without changes, which takes as long as the commit of a vote or an entry.

@@ -3,7 +3,7 @@
 //!
 //! * Heartbeats and votes, log entries, and snapshots use separate connections, so that they do not
 //!   block each other.
-//! * Heartbeats and votes change to a second connection when theirs stalls.
+//! * Heartbeats and votes change to another connection when theirs stalls.
 //! * The certificate on each side must name the cluster and the node that the sender claims to be.
 //! * An outgoing connection ends when the certificate of its server is withdrawn.
 //! * Connections use small packets, so that they survive an MTU black hole.

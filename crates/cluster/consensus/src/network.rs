@@ -1,5 +1,6 @@
 //! openraft's network interface, implemented over a [`Transport`].
 
+use crate::elections::quiet_periods::QuietPeriods;
 use crate::identity::LocalIdentity;
 use crate::pb;
 use crate::pb::exchange_request::Body as Ask;
@@ -21,7 +22,6 @@ use openraft::{AsyncRuntime, Instant as _, OptionalSend};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::NodeId;
@@ -40,45 +40,54 @@ const VOTE_TIMEOUT_FACTOR: u32 = 16;
 /// otherwise miss the same timeout at a slow disk.
 const DOUBLINGS_MAX: u32 = 2;
 
-/// The least timeout of a request to each peer, which follows from the peer's distance.
-pub(crate) type TimeoutFloors = Arc<Mutex<BTreeMap<NodeId, Duration>>>;
-
-/// Creates a [`Peer`] for each peer and traffic class.
-pub(crate) struct Network<RT, T> {
-    local: Arc<LocalIdentity>,
-    timeout_floors: TimeoutFloors,
-    transport: T,
-    runtime: PhantomData<fn() -> RT>,
+/// What the requests of a node depend on, apart from their content.
+pub(crate) struct SendingRules<RT: AsyncRuntime> {
+    /// The least timeout of a request to each peer, which follows from the peer's distance.
+    pub(crate) timeout_floors: BTreeMap<NodeId, Duration>,
+    pub(crate) quiet_periods: QuietPeriods<RT::Instant>,
 }
 
-impl<RT, T: Transport> Clone for Network<RT, T> {
+impl<RT: AsyncRuntime> SendingRules<RT> {
+    pub(crate) fn shared() -> SharedRules<RT> {
+        Arc::new(Mutex::new(Self {
+            timeout_floors: BTreeMap::new(),
+            quiet_periods: QuietPeriods::default(),
+        }))
+    }
+}
+
+pub(crate) type SharedRules<RT> = Arc<Mutex<SendingRules<RT>>>;
+
+/// Creates a [`Peer`] for each peer and traffic class.
+pub(crate) struct Network<RT: AsyncRuntime, T> {
+    local: Arc<LocalIdentity>,
+    rules: SharedRules<RT>,
+    transport: T,
+}
+
+impl<RT: AsyncRuntime, T: Transport> Clone for Network<RT, T> {
     fn clone(&self) -> Self {
         Self::new(
             Arc::clone(&self.local),
-            Arc::clone(&self.timeout_floors),
+            Arc::clone(&self.rules),
             self.transport.clone(),
         )
     }
 }
 
-impl<RT, T: Transport> Network<RT, T> {
-    pub(crate) fn new(
-        local: Arc<LocalIdentity>,
-        timeout_floors: TimeoutFloors,
-        transport: T,
-    ) -> Self {
+impl<RT: AsyncRuntime, T: Transport> Network<RT, T> {
+    pub(crate) fn new(local: Arc<LocalIdentity>, rules: SharedRules<RT>, transport: T) -> Self {
         Self {
             local,
-            timeout_floors,
+            rules,
             transport,
-            runtime: PhantomData,
         }
     }
 
     pub(crate) fn peer(&self, node: u64, address: &Address, lane: RaftTrafficClass) -> Peer<RT, T> {
         Peer {
             local: Arc::clone(&self.local),
-            timeout_floors: Arc::clone(&self.timeout_floors),
+            rules: Arc::clone(&self.rules),
             transport: self.transport.clone(),
             to: RaftDestination {
                 node: NodeId(node),
@@ -86,7 +95,6 @@ impl<RT, T: Transport> Network<RT, T> {
             },
             lane,
             doublings: 0,
-            runtime: PhantomData,
         }
     }
 }
@@ -108,15 +116,14 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkFactory<Types<RT>> for Network<R
 }
 
 /// Client for one peer and one traffic class.
-pub(crate) struct Peer<RT, T> {
+pub(crate) struct Peer<RT: AsyncRuntime, T> {
     local: Arc<LocalIdentity>,
-    timeout_floors: TimeoutFloors,
+    rules: SharedRules<RT>,
     transport: T,
     to: RaftDestination,
     lane: RaftTrafficClass,
     /// Number of times that the timeout of entries has doubled.
     doublings: u32,
-    runtime: PhantomData<fn() -> RT>,
 }
 
 /// Failure of a call to a peer.
@@ -139,8 +146,23 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
 
     /// Extends openraft's timeout for a distant peer. openraft accepts a late response.
     fn timeout(&self, usual: Duration) -> Duration {
-        let floor = self.timeout_floors.lock().get(&self.to.node).copied();
+        let floor = self.rules.lock().timeout_floors.get(&self.to.node).copied();
         usual.max(floor.unwrap_or_default())
+    }
+
+    /// Fails while the leader with this vote must send nothing.
+    fn check_may_send(&self, vote: &Vote) -> Result<(), Unreachable<Types<RT>>> {
+        let rules = self.rules.lock();
+        let lost_heartbeat = rules.timeout_floors.values().max().copied();
+        let lost_heartbeat = lost_heartbeat.unwrap_or_default();
+
+        if rules
+            .quiet_periods
+            .is_quiet(vote.leader_id.term, lost_heartbeat)
+        {
+            return Err(Unreachable::from_string("this leader has no quorum"));
+        }
+        Ok(())
     }
 
     /// Doubles the timeout of entries after a call has used it up, and resets it after a quick one.
@@ -324,6 +346,8 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         request: AppendEntriesRequest<Types<RT>>,
         option: RPCOption,
     ) -> Result<AppendResult<Types<RT>>, RPCError<Types<RT>>> {
+        self.check_may_send(&request.vote)?;
+
         let mut bytes = 0;
         let fitting: Vec<_> = request
             .entries
@@ -409,6 +433,8 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types<RT>>, StreamingError<Types<RT>>> {
+        self.check_may_send(&vote)?;
+
         let ttl = option.soft_ttl() + time_for_bytes(snapshot.snapshot.len());
         let transfer = SnapshotTransfer {
             opening: pb::SnapshotOpening {

@@ -5,7 +5,7 @@ use openraft::{Config, SnapshotPolicy};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_membership::MembershipCheck;
-use twinsite_model::{ClusterName, ClusterSpec, DisabledRule, Format, NodeId, Timing};
+use twinsite_model::{ClusterName, ClusterSpec, Format, NodeId, Timing};
 
 /// Bias of openraft's own election timer, which applies when the election schedule has produced no
 /// leader. Only the lower bound of its random range differs. The upper bound is the voters' lease
@@ -106,16 +106,11 @@ impl RaftOptions {
             ElectionBias::Reluctant => max - 1,
         };
 
-        // A leader's heartbeats keep its voters from electing another. One that has lost its quorum
-        // therefore falls silent, for the voters' lease and an election.
-        let silence = DisabledRule::LeaderWithoutQuorumSpeaks.hook(Some(2 * max), None);
-
         let config = Config {
             cluster_name: self.cluster.to_string(),
             heartbeat_interval: ms(self.timing.heartbeat),
             election_timeout_min,
             election_timeout_max: max,
-            quorum_loss_probe_interval: silence,
             // A node returning from a partition must not depose a healthy leader.
             enable_pre_vote: Some(true),
             // A restarted leader must be elected again, because its former leadership may be stale.

@@ -1,10 +1,10 @@
 //! Transport interface between peers. [`crate::grpc`] is the production transport; tests and the
 //! simulation have their own.
 
-mod connection_pair;
+mod connection_ring;
 mod silence;
 
-pub use connection_pair::ConnectionPair;
+pub use connection_ring::{ConnectionRing, RING_SIZE_MAX};
 pub use silence::SilenceTimer;
 
 use crate::identity::MessageRejection;

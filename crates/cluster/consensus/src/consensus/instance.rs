@@ -24,7 +24,7 @@ pub(crate) struct RaftInstance<RT: AsyncRuntime> {
 }
 
 /// The parts that all instances of a process share.
-pub(crate) struct RaftParts<RT, T> {
+pub(crate) struct RaftParts<RT: AsyncRuntime, T> {
     pub(crate) network: Network<RT, T>,
     pub(crate) log: LogStore,
     pub(crate) machine: StateMachine,

@@ -9,8 +9,8 @@ use super::tls::PeerTls;
 use super::{GENERATION, MESSAGE_BYTES_MAX, PIECE_BYTES_MAX};
 use crate::pb::{self, install_snapshot_request::Part, raft_service_client::RaftServiceClient};
 use crate::transport::{
-    ConnectionPair, RaftDestination, RaftTrafficClass, SilenceTimer, SnapshotTransfer, Transport,
-    TransportError,
+    ConnectionRing, RING_SIZE_MAX, RaftDestination, RaftTrafficClass, SilenceTimer,
+    SnapshotTransfer, Transport, TransportError,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -40,9 +40,9 @@ pub struct GrpcTransport {
 /// State of the connection to one peer, for one traffic class.
 #[derive(Default)]
 struct Connection {
-    /// Only urgent messages use the second channel.
-    channels: [Option<Channel>; 2],
-    pair: ConnectionPair<Instant>,
+    /// Only urgent messages use more than the first channel.
+    channels: [Option<Channel>; RING_SIZE_MAX],
+    ring: ConnectionRing<Instant>,
     silence: SilenceTimer<Instant>,
     not_before: Option<Instant>,
     back_off: Duration,
@@ -133,7 +133,7 @@ impl GrpcTransport {
             Ok(_) | Err(TransportError::Refused(_) | TransportError::OtherGeneration(_)) => {
                 connection.answered(index, began.elapsed());
             }
-            Err(TransportError::Unreachable(_)) => connection.failed(index),
+            Err(TransportError::Unreachable(_)) => connection.failed(),
             Err(TransportError::TimedOut) => {}
         });
         result
@@ -154,11 +154,12 @@ impl Connection {
         }
 
         if self.silence.begin_call(now, STALE_AFTER) {
-            self.channels = [None, None];
+            self.channels = Default::default();
+            self.ring = ConnectionRing::default();
         }
 
         let index = if lane == RaftTrafficClass::Urgent {
-            self.pair.choose(now)
+            self.ring.choose(now)
         } else {
             0
         };
@@ -166,14 +167,15 @@ impl Connection {
     }
 
     fn answered(&mut self, index: usize, took: Duration) {
-        self.pair.record_response(index);
+        self.ring.record_response(index);
         self.silence.record_response(took);
         self.not_before = None;
         self.back_off = Duration::ZERO;
     }
 
-    fn failed(&mut self, index: usize) {
-        self.pair.record_response(index);
+    fn failed(&mut self) {
+        // If the peer has restarted, every connection needs a new handshake.
+        self.ring = ConnectionRing::default();
         self.back_off = (2 * self.back_off).clamp(BACK_OFF_FIRST, BACK_OFF_LAST);
         self.not_before = Some(Instant::now() + self.back_off);
     }

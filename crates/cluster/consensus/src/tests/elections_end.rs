@@ -54,21 +54,23 @@ async fn a_leader_without_a_quorum_lets_a_majority_elect_another() {
 
 /// Only one heartbeat is in flight, so the newest acknowledged one is up to two round trips old.
 #[tokio::test(start_paused = true)]
-async fn a_leader_does_not_fall_silent_within_the_round_trip_of_its_profile() {
-    let cluster = Cluster::start_with(3, |options| {
-        *options = options.with_timing(Timing::of(Profile::Wan));
-    })
-    .await;
-    let leader = cluster.leader().await;
-    let term = leader.status().borrow().term;
+async fn a_distant_leader_does_not_fall_silent() {
+    let timing = Timing::of(Profile::Wan);
 
-    let timing = leader.timing();
-    let round_trip = timing.round_trip_max();
-    for node in cluster.nodes.values() {
-        node.set_round_trips((1..=3).map(|peer| (NodeId(peer), round_trip)));
+    for round_trip in [timing.round_trip_max(), timing.election_max * 3 / 4] {
+        let cluster = Cluster::start_with(3, |options| {
+            *options = options.with_timing(Timing::of(Profile::Wan));
+        })
+        .await;
+        let leader = cluster.leader().await;
+        let term = leader.status().borrow().term;
+
+        for node in cluster.nodes.values() {
+            node.set_round_trips((1..=3).map(|peer| (NodeId(peer), round_trip)));
+        }
+        cluster.net.delay_answers(round_trip);
+        sleep(100 * timing.election_max).await;
+
+        assert_eq!(leader.status().borrow().term, term, "{round_trip:?}");
     }
-    cluster.net.delay_answers(round_trip);
-    sleep(100 * timing.election_max).await;
-
-    assert_eq!(leader.status().borrow().term, term);
 }

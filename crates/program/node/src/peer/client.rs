@@ -26,7 +26,7 @@ use twinsite_cluster_tasks::{
     ConnectionSync, PermitGrant, ReleaseAck, ReportAck, SyncMessage, urgent_runtime,
 };
 use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
-use twinsite_consensus::{ConnectionPair, LogIndex, SilenceTimer};
+use twinsite_consensus::{ConnectionRing, LogIndex, RING_SIZE_MAX, SilenceTimer};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
@@ -50,7 +50,7 @@ type ServiceClient = NodeServiceClient<InterceptedService<Channel, CallerHeader>
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CallPriority {
     /// Calls that a lease depends on. Pings keep this connection open. When it stalls, they change
-    /// to a second one.
+    /// to another one.
     Urgent,
     /// All other calls.
     Ordinary,
@@ -59,10 +59,10 @@ pub(super) enum CallPriority {
 /// The connection to one node for one traffic class.
 #[derive(Default)]
 struct Connection {
-    /// Only urgent calls use the second channel.
-    channels: [Option<Channel>; 2],
+    /// Only urgent calls use more than the first channel.
+    channels: [Option<Channel>; RING_SIZE_MAX],
     /// Tracks which channel the urgent calls use, and whether its response is overdue.
-    pair: ConnectionPair<Instant>,
+    ring: ConnectionRing<Instant>,
     silence: SilenceTimer<Instant>,
     /// Duration of the last answered ping.
     round_trip: Option<Duration>,
@@ -408,7 +408,7 @@ impl PeerClient {
         // reconnects automatically.
         if let Some(connection) = self.connections().get_mut(&(to, priority)) {
             connection.silence.record_response(began.elapsed());
-            connection.pair.record_response(index);
+            connection.ring.record_response(index);
         }
         result
     }
@@ -432,15 +432,8 @@ impl PeerClient {
 
         let mut connections = self.connections();
         let connection = connections.entry((to, priority)).or_default();
-        let now = Instant::now();
-        // Urgent calls change to their other connection when a response is overdue, so that one
-        // stalled TCP connection costs no lease.
-        let index = if priority == CallPriority::Urgent {
-            connection.pair.choose(now)
-        } else {
-            0
-        };
-        if let Some(channel) = connection.begin_call(now, index) {
+        let (channel, index) = connection.begin_call(Instant::now(), priority);
+        if let Some(channel) = channel {
             return Ok((channel, index));
         }
 
@@ -636,12 +629,21 @@ impl ConnectionSync for PeerClient {
 }
 
 impl Connection {
-    /// Counts a call as unanswered, and returns its channel; `None` if a new one is needed.
-    fn begin_call(&mut self, now: Instant, index: usize) -> Option<Channel> {
+    /// Counts a call as unanswered. Returns its channel, unless a new one is needed, and the index
+    /// of that channel.
+    fn begin_call(&mut self, now: Instant, priority: CallPriority) -> (Option<Channel>, usize) {
         if self.silence.begin_call(now, STALE_AFTER) {
-            self.channels = [None, None];
+            self.channels = Default::default();
+            self.ring = ConnectionRing::default();
         }
-        self.channels[index].clone()
+
+        // Urgent calls change to another connection when a response is overdue, so that one
+        // stalled TCP connection costs no lease.
+        let index = match priority {
+            CallPriority::Urgent => self.ring.choose(now),
+            CallPriority::Ordinary => 0,
+        };
+        (self.channels[index].clone(), index)
     }
 }
 
@@ -656,15 +658,16 @@ mod tests {
     #[tokio::test]
     async fn only_prolonged_silence_replaces_a_connection() {
         let channel = tonic::transport::Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-        let mut connection = Connection {
-            channels: [Some(channel), None],
-            ..Connection::default()
-        };
+        let mut connection = Connection::default();
+        connection.channels[0] = Some(channel);
+        let channel_at =
+            |connection: &mut Connection, at| connection.begin_call(at, CallPriority::Ordinary).0;
+
         let began = Instant::now();
         for millis in [0, 20, 100, 500] {
             let at = began + Duration::from_millis(millis);
             assert!(
-                connection.begin_call(at, 0).is_some(),
+                channel_at(&mut connection, at).is_some(),
                 "calls that are abandoned early prove no fault: {millis} ms"
             );
         }
@@ -672,14 +675,16 @@ mod tests {
         connection.silence.record_response(Duration::from_millis(1));
         let later = began + Duration::from_secs(3_600);
         assert!(
-            connection.begin_call(later, 0).is_some(),
+            channel_at(&mut connection, later).is_some(),
             "no call was made meanwhile"
         );
-        assert!(connection.begin_call(later + STALE_AFTER, 0).is_some());
+        assert!(channel_at(&mut connection, later + STALE_AFTER).is_some());
         assert!(
-            connection
-                .begin_call(later + STALE_AFTER + Duration::from_millis(1), 0)
-                .is_none()
+            channel_at(
+                &mut connection,
+                later + STALE_AFTER + Duration::from_millis(1)
+            )
+            .is_none()
         );
     }
 }

@@ -78,19 +78,19 @@ mod tests {
 
     #[test]
     fn a_lease_survives_the_loss_that_stalls_one_connection() {
-        let with_pairs = |seed, has_pairs| {
+        let with_rings = |seed, has_rings| {
             simulate(
                 seed,
                 Profile::Region,
-                Streams::new(40, has_pairs),
+                Streams::new(40, has_rings),
                 Duration::from_mins(3),
             )
             .unwrap()
             .interruptions
         };
         let seed = (1..=10)
-            .find(|seed| with_pairs(*seed, false) > 0)
+            .find(|seed| with_rings(*seed, false) > 0)
             .expect("one connection bears this loss, so the test shows nothing");
-        assert_eq!(with_pairs(seed, true), 0);
+        assert_eq!(with_rings(seed, true), 0);
     }
 }

@@ -133,13 +133,8 @@ impl Case {
         } else {
             random.usize(..voters.len())
         };
-        // One retransmission takes most of the lease of `lan`, so its links must lose nothing.
-        let has_lossy_network = profile != Profile::Lan && random.u32(..3) == 0;
-        let round_trip_max = if has_lossy_network {
-            heartbeat / 3
-        } else {
-            heartbeat.saturating_sub(NEAR)
-        };
+        let has_lossy_network = random.u32(..3) == 0;
+        let round_trip_max = heartbeat.saturating_sub(NEAR);
         Self {
             voters,
             profile,
@@ -349,11 +344,18 @@ mod tests {
 
     #[test]
     fn a_loss_of_two_percent_disconnects_no_client() {
-        let case = Case {
-            has_lossy_network: true,
-            ..Case::healthy(THREE_VOTERS)
-        };
-        assert_eq!(disconnections(&case), 0);
+        for profile in Profile::ALL {
+            let heartbeat = twinsite_model::Timing::of(profile).heartbeat;
+            for round_trip in [NEAR, heartbeat.saturating_sub(NEAR)] {
+                let case = Case {
+                    profile,
+                    round_trip,
+                    has_lossy_network: true,
+                    ..Case::healthy(THREE_VOTERS)
+                };
+                assert_eq!(disconnections(&case), 0, "{case:?}");
+            }
+        }
     }
 
     #[test]

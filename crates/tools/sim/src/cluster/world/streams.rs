@@ -7,7 +7,7 @@
 use crate::clock::{MS, TrueTime};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use twinsite_consensus::{ConnectionPair, RaftTrafficClass};
+use twinsite_consensus::{ConnectionRing, RaftTrafficClass};
 use twinsite_model::NodeId;
 
 /// The least time by which the first retransmission timeout exceeds the round trip. Each further
@@ -37,28 +37,28 @@ pub(crate) struct Stream {
 pub(crate) struct Streams {
     /// Lost packets per thousand.
     lost: u32,
-    /// Whether urgent calls change to a second connection.
-    has_pairs: bool,
-    pairs: BTreeMap<(NodeId, NodeId, Lane), ConnectionPair<Duration>>,
+    /// Whether urgent calls change to another connection.
+    has_rings: bool,
+    rings: BTreeMap<(NodeId, NodeId, Lane), ConnectionRing<Duration>>,
     /// Time at which the last message of each connection and sender arrives.
     arrivals: BTreeMap<(Stream, NodeId), TrueTime>,
 }
 
 impl Streams {
-    pub(crate) fn new(lost: u32, has_pairs: bool) -> Self {
+    pub(crate) fn new(lost: u32, has_rings: bool) -> Self {
         Self {
             lost,
-            has_pairs,
+            has_rings,
             ..Self::default()
         }
     }
 
     /// Returns the index of the connection for a call.
     pub(crate) fn choose(&mut self, call: (NodeId, NodeId, Lane), now: TrueTime) -> usize {
-        let is_pair =
-            self.has_pairs && matches!(call.2, Lane::Urgent | Lane::Raft(RaftTrafficClass::Urgent));
-        if is_pair {
-            self.pairs
+        let is_ring =
+            self.has_rings && matches!(call.2, Lane::Urgent | Lane::Raft(RaftTrafficClass::Urgent));
+        if is_ring {
+            self.rings
                 .entry(call)
                 .or_default()
                 .choose(Duration::from_nanos(now))
@@ -68,11 +68,11 @@ impl Streams {
     }
 
     pub(crate) fn record_response(&mut self, stream: Stream) {
-        if let Some(pair) = self
-            .pairs
+        if let Some(ring) = self
+            .rings
             .get_mut(&(stream.client, stream.server, stream.lane))
         {
-            pair.record_response(stream.index);
+            ring.record_response(stream.index);
         }
     }
 
