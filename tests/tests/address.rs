@@ -8,3 +8,6 @@ mod kept;
 mod provider_mistakes;
 mod provider_simulator;
 mod routed;
+mod slow_routes;
+mod spare;
+mod two_sites;

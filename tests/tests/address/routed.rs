@@ -33,7 +33,14 @@ fn wait_for_address(lab: &PersistentLab, what: &str, wanted: impl Fn(&Value) -> 
 
 /// Returns the node that responds to a new connection at the address.
 fn responding_node() -> Option<String> {
-    let address = SocketAddr::new(ADDRESS.parse().unwrap(), 8080);
+    responding_node_at(socket_address())
+}
+
+fn socket_address() -> SocketAddr {
+    SocketAddr::new(ADDRESS.parse().unwrap(), 8080)
+}
+
+fn responding_node_at(address: SocketAddr) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
     stream
         .set_read_timeout(Some(Duration::from_secs(2)))
@@ -50,13 +57,13 @@ fn responding_node() -> Option<String> {
 
 /// Probes the address continuously. Reports the nodes that responded, and the number of failed
 /// probes.
-struct Client {
+pub(super) struct Client {
     over: Arc<AtomicBool>,
     thread: JoinHandle<(Vec<String>, u32)>,
 }
 
 impl Client {
-    fn start(lab: &PersistentLab) -> Self {
+    pub(super) fn start(lab: &PersistentLab, address: SocketAddr) -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let namespace = lab.namespace("clients");
         let ends = Arc::clone(&over);
@@ -65,7 +72,7 @@ impl Client {
                 let mut answered = Vec::new();
                 let mut silent = 0;
                 while !ends.load(Ordering::Relaxed) {
-                    match responding_node() {
+                    match responding_node_at(address) {
                         Some(node) if answered.last() != Some(&node) => answered.push(node),
                         Some(_) => {}
                         None => silent += 1,
@@ -78,7 +85,7 @@ impl Client {
         Self { over, thread }
     }
 
-    fn end(self) -> (Vec<String>, u32) {
+    pub(super) fn end(self) -> (Vec<String>, u32) {
         self.over.store(true, Ordering::Relaxed);
         self.thread.join().unwrap()
     }
@@ -193,7 +200,7 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
         .assert_one_line(&["routed", "`--ip`"]);
 
     // A planned move: the old owner serves until the provider has changed its routes.
-    let client = Client::start(&lab);
+    let client = Client::start(&lab, socket_address());
     lab.ask(&["switchover", "--ip", "routed", "--to", &other])
         .assert_success();
     wait_for_address(
@@ -221,7 +228,7 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
         ])
         .assert_success();
     }
-    let client = Client::start(&lab);
+    let client = Client::start(&lab, socket_address());
     for node in [first.as_str(), "wit-1"] {
         lab.done("freeze", &[node]);
     }

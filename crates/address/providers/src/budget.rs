@@ -148,11 +148,11 @@ impl Budget {
 
 /// Returns the time of day.
 pub(super) fn wall_now() -> WallTime {
-    WallTime::default().plus(
-        SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default(),
-    )
+    wall_time(SystemTime::now())
+}
+
+pub(super) fn wall_time(time: SystemTime) -> WallTime {
+    WallTime::default().plus(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -25,11 +25,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_connector::TlsSetupError;
 use twinsite_floating_ip::ProviderFuture;
-use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
+use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId, WallTime};
 
 /// Time for which a move with an unknown outcome counts as busy; the documentation states 40 to 60
 /// seconds.
@@ -235,9 +235,10 @@ impl Route {
                     busy: false,
                 }))
             }
-            Some(MoveState::Uncertain { .. }) | None => {
-                self.read_routing(Priority::Awaited).await.map(Some)
-            }
+            Some(MoveState::Uncertain { .. }) | None => self
+                .read_routing(self.to.priority(Priority::Awaited))
+                .await
+                .map(Some),
         }
     }
 
@@ -252,7 +253,9 @@ impl Route {
             .ok_or_else(|| RoutedError::Refused(unnamed(call.to)))?;
 
         // A failure to list the servers is `Deferred`, because the move itself has not been sent.
-        let listed = self.ensure_identifiers(Priority::Move).await;
+        let listed = self
+            .ensure_identifiers(self.to.priority(Priority::Move))
+            .await;
         listed.map_err(|error| RoutedError::Deferred(RoutedError::from(error).to_string()))?;
         let server = self.identifier(target.server.as_str());
         let server =
@@ -318,7 +321,13 @@ impl Route {
         let response = self
             .account
             .client
-            .move_to(&self.path, &server, until, is_sent)
+            .move_to(
+                &self.path,
+                &server,
+                self.to.priority(Priority::Move),
+                until,
+                is_sent,
+            )
             .await;
         let now = Instant::now();
         let routed = MoveState::Routed {
@@ -411,7 +420,7 @@ impl Route {
 
 impl RoutedApi for Route {
     fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
-        Box::pin(self.read_routing(Priority::Routine))
+        Box::pin(self.read_routing(self.to.priority(Priority::Routine)))
     }
 
     fn follow_move(
@@ -441,7 +450,7 @@ impl RoutedApi for Route {
         CHECK_INTERVAL
     }
 
-    fn credentials_modified(&self) -> Option<SystemTime> {
+    fn credentials_modified(&self) -> Option<WallTime> {
         self.account.client.password.modified()
     }
 

@@ -20,9 +20,9 @@ pub use secret::SecretFile;
 pub use servers::{NodeServer, RouteTargets};
 pub use twinsite_connector::TlsSetupError;
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use twinsite_floating_ip::ProviderFuture;
-use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
+use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId, WallTime};
 
 /// The routing state of an address, as the provider reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +97,7 @@ pub trait RoutedApi: Send + Sync + 'static {
     }
 
     /// Returns the time of the last change of a secret file.
-    fn credentials_modified(&self) -> Option<SystemTime> {
+    fn credentials_modified(&self) -> Option<WallTime> {
         None
     }
 

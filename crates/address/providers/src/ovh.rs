@@ -33,10 +33,10 @@ use client::{CallError, Client};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use twinsite_connector::TlsSetupError;
 use twinsite_floating_ip::ProviderFuture;
-use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId};
+use twinsite_model::{BootTime, NodeId, ProviderCall, ProviderCallId, WallTime};
 
 /// Time allowed for a task to be listed after its call returned. Users have seen more than three
 /// seconds.
@@ -50,6 +50,8 @@ const TASK_TIMEOUT: Duration = Duration::from_mins(10);
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Polling interval during a task. A poll takes one request.
 const TASK_INTERVAL: Duration = Duration::from_secs(2);
+/// The same for a spare, whose requests have a quarter of the rate limit.
+const SPARE_TASK_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between preflight checks. A check takes three requests.
 const CHECK_INTERVAL: Duration = Duration::from_mins(10);
 /// The function of a task that moves an address.
@@ -156,15 +158,20 @@ impl Route {
     async fn follow(&self, after: ProviderCallId) -> Result<Option<Routing>, CallError> {
         let known = self.running.lock().filter(|(call, _)| *call == after);
         let Some((_, task)) = known else {
-            let (routing, running) = self.read_routing(Priority::Awaited).await?;
+            let (routing, running) = self
+                .read_routing(self.to.priority(Priority::Awaited))
+                .await?;
             *self.running.lock() = running.map(|task| (after, task));
             return Ok(Some(routing));
         };
-        if !self.has_stopped_blocking(task, Priority::Awaited).await? {
+        if !self
+            .has_stopped_blocking(task, self.to.priority(Priority::Awaited))
+            .await?
+        {
             return Ok(None);
         }
 
-        let to = self.routed_to(Priority::Awaited).await?;
+        let to = self.routed_to(self.to.priority(Priority::Awaited)).await?;
         self.pending_call.clear();
         *self.running.lock() = None;
         Ok(Some(Routing { to, busy: false }))
@@ -226,7 +233,12 @@ impl Route {
 
         match self
             .client
-            .change::<Task>(&format!("{}/move", self.path), body, until)
+            .change::<Task>(
+                &format!("{}/move", self.path),
+                body,
+                self.to.priority(Priority::Move),
+                until,
+            )
             .await
         {
             Ok((task, query)) => {
@@ -309,7 +321,12 @@ impl Route {
 
 impl RoutedApi for Route {
     fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
-        Box::pin(async { Ok(self.read_routing(Priority::Routine).await?.0) })
+        Box::pin(async {
+            Ok(self
+                .read_routing(self.to.priority(Priority::Routine))
+                .await?
+                .0)
+        })
     }
 
     fn follow_move(
@@ -332,10 +349,12 @@ impl RoutedApi for Route {
     }
 
     fn poll_interval(&self, awaited: bool) -> Duration {
-        if awaited {
-            TASK_INTERVAL
-        } else {
+        if !awaited {
             IDLE_INTERVAL
+        } else if self.to.is_spare {
+            SPARE_TASK_INTERVAL
+        } else {
+            TASK_INTERVAL
         }
     }
 
@@ -343,7 +362,7 @@ impl RoutedApi for Route {
         CHECK_INTERVAL
     }
 
-    fn credentials_modified(&self) -> Option<SystemTime> {
+    fn credentials_modified(&self) -> Option<WallTime> {
         self.client.credentials_modified()
     }
 

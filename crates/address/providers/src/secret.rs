@@ -1,9 +1,10 @@
 //! Provider credentials, which are stored only in files.
 
+use crate::budget::wall_time;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 use tokio::io::AsyncReadExt;
+use twinsite_model::WallTime;
 
 /// Size limit of a secret, in bytes. Provider keys have a few dozen.
 const BYTES_MAX: u64 = 4_096;
@@ -24,11 +25,9 @@ impl SecretFile {
     }
 
     /// Returns the time of the file's last change.
-    pub(super) fn modified(&self) -> Option<SystemTime> {
-        self.0
-            .metadata()
-            .and_then(|metadata| metadata.modified())
-            .ok()
+    pub(super) fn modified(&self) -> Option<WallTime> {
+        let modified = self.0.metadata().ok()?.modified().ok()?;
+        Some(wall_time(modified))
     }
 
     /// Reads the secret, or returns a one-line error.

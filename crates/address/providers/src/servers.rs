@@ -1,5 +1,6 @@
 //! Maps nodes to their servers at the provider.
 
+use super::budget::Priority;
 use std::net::IpAddr;
 use twinsite_model::spec::{Cidr, ServerName};
 use twinsite_model::{FloatingIpName, NodeId, NodeName};
@@ -13,6 +14,8 @@ pub struct RouteTargets {
     pub block: Option<Cidr>,
     /// The nodes that have a server at the provider.
     pub servers: Vec<NodeServer>,
+    /// Whether the address has no clients.
+    pub is_spare: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +36,16 @@ impl RouteTargets {
             || format!("{}/{alone}", self.address),
             |block| block.to_string(),
         )
+    }
+
+    /// Returns the priority of a request for this address. A spare never uses the share of the rate
+    /// limit that a real move needs.
+    pub(super) const fn priority(&self, usual: Priority) -> Priority {
+        if self.is_spare {
+            Priority::Background
+        } else {
+            usual
+        }
     }
 
     pub(super) fn server_of(&self, node: NodeId) -> Option<&NodeServer> {
@@ -71,6 +84,7 @@ pub(super) fn destination(address: &str, servers: &[&str]) -> RouteTargets {
         is_candidate: true,
     };
     RouteTargets {
+        is_spare: false,
         ip: "public".parse().unwrap(),
         address: address.parse().unwrap(),
         block: None,

@@ -338,6 +338,46 @@ pub struct FloatingIpState {
     /// Set while this second entrance refuses its clients.
     #[prost(message, optional, tag = "10")]
     pub closure: ::core::option::Option<Closure>,
+    /// Its spare, if it has one. `State.floating_ips` does not list spares, nor `State.history` their moves.
+    #[prost(message, optional, tag = "11")]
+    pub spare: ::core::option::Option<Spare>,
+}
+/// A floating IP without clients, which rehearses the failover of another.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Spare {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// The holder of its newest token.
+    #[prost(message, optional, tag = "3")]
+    pub owner: ::core::option::Option<Owner>,
+    /// The move under way.
+    #[prost(message, optional, tag = "4")]
+    pub operation: ::core::option::Option<Operation>,
+    /// One entry for each node that may own the address.
+    #[prost(message, repeated, tag = "5")]
+    pub rehearsals: ::prost::alloc::vec::Vec<Rehearsal>,
+}
+/// What the moves of a spare have shown about one node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rehearsal {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    /// Time at which the node last passed; absent if it never has.
+    #[prost(uint64, optional, tag = "3")]
+    pub passed_ms: ::core::option::Option<u64>,
+    /// Duration of the last move to the node that was timed.
+    #[prost(uint64, optional, tag = "4")]
+    pub took_ms: ::core::option::Option<u64>,
+    /// Why the last rehearsal has failed; empty if it has not.
+    #[prost(string, tag = "5")]
+    pub failure: ::prost::alloc::string::String,
+    /// Whether the node awaits its first rehearsal, or one that an operator or a change of the hosts has called for.
+    #[prost(bool, tag = "6")]
+    pub pending: bool,
 }
 /// The time in which a second entrance refuses its clients, so that they take the first.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -588,6 +628,8 @@ pub enum MoveReason {
     Unreachable = 12,
     /// An operator requested the move with `Move.close`.
     OperatorClose = 13,
+    /// A spare address tests the way to a candidate.
+    Rehearsal = 14,
 }
 impl MoveReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -610,6 +652,7 @@ impl MoveReason {
             Self::Reconfigured => "MOVE_REASON_RECONFIGURED",
             Self::Unreachable => "MOVE_REASON_UNREACHABLE",
             Self::OperatorClose => "MOVE_REASON_OPERATOR_CLOSE",
+            Self::Rehearsal => "MOVE_REASON_REHEARSAL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -629,6 +672,7 @@ impl MoveReason {
             "MOVE_REASON_RECONFIGURED" => Some(Self::Reconfigured),
             "MOVE_REASON_UNREACHABLE" => Some(Self::Unreachable),
             "MOVE_REASON_OPERATOR_CLOSE" => Some(Self::OperatorClose),
+            "MOVE_REASON_REHEARSAL" => Some(Self::Rehearsal),
             _ => None,
         }
     }
@@ -1685,6 +1729,9 @@ pub struct FloatingIpTruth {
     /// What a failover needs and nothing has tested, in one line each.
     #[prost(string, repeated, tag = "11")]
     pub untested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why its spare can begin no rehearsal now; empty if nothing prevents one.
+    #[prost(string, tag = "12")]
+    pub rehearsal_obstacle: ::prost::alloc::string::String,
 }
 /// A node that could not serve an address.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1955,7 +2002,7 @@ pub struct Forecast {
     /// The reasons why a failover is not possible, one per line.
     #[prost(string, repeated, tag = "6")]
     pub why_not: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Number of past moves whose median gives after_crash_ms. If 0, the estimate uses only the configured timings.
+    /// Number of past moves that give after_crash_ms. If 0, the estimate uses only the configured timings.
     #[prost(uint32, tag = "7")]
     pub after_crash_moves: u32,
     /// Number of past moves on which after_silence_ms is based, in addition to the wait for the lease to expire.
@@ -2649,7 +2696,7 @@ pub struct Plan {
     /// Tunnels that would reconnect.
     #[prost(uint32, optional, tag = "10")]
     pub tunnels: ::core::option::Option<u32>,
-    /// Number of past moves whose median gives predicted_outage_ms. If 0, the prediction uses only the configured timings.
+    /// Number of past moves that give predicted_outage_ms. If 0, the prediction uses only the configured timings.
     #[prost(uint32, tag = "11")]
     pub predicted_from_moves: u32,
     /// Whether the owner would keep its connections, so that only `stranded_tunnels` reconnect.
@@ -4689,6 +4736,19 @@ pub struct ResetBreakerResponse {
     pub revision: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RehearseRequest {
+    #[prost(message, optional, tag = "1")]
+    pub mutation: ::core::option::Option<Mutation>,
+    /// The address or its spare. It may be empty if the cluster has only one floating IP with clients.
+    #[prost(string, tag = "2")]
+    pub floating_ip: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RehearseResponse {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetEntranceRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -5046,6 +5106,31 @@ pub mod maintenance_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Makes the spare of an address visit every candidate. Follow it in `FloatingIpState.spare`.
+        pub async fn rehearse(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RehearseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RehearseResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MaintenanceService/Rehearse",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("twinsite.v1.MaintenanceService", "Rehearse"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Closes or opens a second entrance. A closed one opens automatically when the first is not served.
         pub async fn set_entrance(
             &mut self,
@@ -5267,6 +5352,14 @@ pub mod maintenance_service_server {
             request: tonic::Request<super::ResetBreakerRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ResetBreakerResponse>,
+            tonic::Status,
+        >;
+        /// Makes the spare of an address visit every candidate. Follow it in `FloatingIpState.spare`.
+        async fn rehearse(
+            &self,
+            request: tonic::Request<super::RehearseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RehearseResponse>,
             tonic::Status,
         >;
         /// Closes or opens a second entrance. A closed one opens automatically when the first is not served.
@@ -5565,6 +5658,51 @@ pub mod maintenance_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResetBreakerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.MaintenanceService/Rehearse" => {
+                    #[allow(non_camel_case_types)]
+                    struct RehearseSvc<T: MaintenanceService>(pub Arc<T>);
+                    impl<
+                        T: MaintenanceService,
+                    > tonic::server::UnaryService<super::RehearseRequest>
+                    for RehearseSvc<T> {
+                        type Response = super::RehearseResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RehearseRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MaintenanceService>::rehearse(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RehearseSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -180,7 +180,7 @@ pub(crate) fn removed_ports(state: &State, wanted: &ClusterSpec) -> Vec<String> 
     let pairs = state
         .spec
         .iter()
-        .flat_map(|spec| &spec.floating_ips)
+        .flat_map(|spec| spec.service_ips())
         .filter_map(|ip| Some((ip, wanted.floating_ip(&ip.name)?)));
     let removed = pairs.flat_map(|(ip, new)| {
         ip.ports

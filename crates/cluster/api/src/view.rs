@@ -330,6 +330,41 @@ impl v1::Outage {
     }
 }
 
+impl v1::Spare {
+    /// Returns where the spare is, as the end of a sentence.
+    pub fn place(&self) -> String {
+        match (&self.operation, &self.owner) {
+            (Some(operation), _) => format!("is moving to {}", operation.target_name),
+            (None, Some(owner)) => format!("rests at {}", owner.node_name),
+            (None, None) => "is at no node".to_owned(),
+        }
+    }
+}
+
+impl v1::Rehearsal {
+    /// Describes the result. `age` words the time since a Unix time in milliseconds.
+    pub fn text(&self, age: impl Fn(u64) -> String) -> String {
+        let node = &self.node_name;
+        let has_failed = !self.failure.is_empty();
+        let took = self.took_ms.map_or_else(String::new, |ms| {
+            format!(", and the move took {}", duration(ms))
+        });
+
+        match self.passed_ms {
+            Some(at) if has_failed => {
+                format!(
+                    "{node} failed (it last passed {} ago): {}",
+                    age(at),
+                    self.failure
+                )
+            }
+            None if has_failed => format!("{node} failed: {}", self.failure),
+            Some(at) => format!("{node} passed {} ago{took}", age(at)),
+            None => format!("{node} has not been tried yet"),
+        }
+    }
+}
+
 impl v1::Availability {
     /// Returns the share of the time in which the address was served.
     #[expect(

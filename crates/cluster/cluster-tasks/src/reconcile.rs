@@ -439,7 +439,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
         let mut has_completed = false;
         let mut aborted = Vec::new();
-        for ip in &spec.floating_ips {
+        for ip in spec.service_ips() {
             if self.arrivals.of(&ip.name) != Arrival::Observed {
                 continue;
             }

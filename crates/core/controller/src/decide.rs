@@ -13,13 +13,14 @@ use crate::feedback::notice::{Alarm, Notice};
 use crate::feedback::{alarms, certificates};
 use crate::input::ControllerEffect;
 use crate::moves::placement::{self, PlacementDecision};
+use crate::moves::spare::{self, SpareDecision};
 use crate::moves::{journal, provider_calls, results, withdrawal};
 use crate::redis;
 use crate::report::report_freshness;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{BootTime, ClusterSpec, Command, State, Verdict, WallTime};
+use twinsite_model::{BootTime, ClusterSpec, Command, DisabledRule, State, Verdict, WallTime};
 
 impl Controller {
     /// Re-evaluates everything in the affected scope, and schedules the next tick. Does nothing on
@@ -182,6 +183,21 @@ impl EvaluationPass<'_> {
             self.propose(&subject, next.commands);
             return;
         }
+        if ip.is_spare() {
+            if let SpareDecision::Propose(command) = spare::decide(&view, ip) {
+                self.propose(&subject, vec![*command]);
+            }
+            return;
+        }
+
+        let is_rehearsing = || {
+            let spare = view.spec.spare_for(ip);
+            spare.is_some_and(|spare| view.operation(&spare.name).is_some())
+        };
+        if DisabledRule::FailoverWaitsForRehearsal.is_seeded() && is_rehearsing() {
+            return;
+        }
+
         let placement_decision = placement::decide(&view, ip);
         self.apply_placement(ip, &subject, placement_decision);
     }
@@ -359,8 +375,7 @@ impl EvaluationPass<'_> {
         // refuses its clients, and so does not count.
         let open = view
             .spec
-            .floating_ips
-            .iter()
+            .service_ips()
             .filter(|ip| view.state.closure(&ip.name).is_none());
         let receivers = open.filter_map(|ip| provider_calls::receiver(&view, ip));
         let observers = view.voting_observers(receivers);

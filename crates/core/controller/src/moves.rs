@@ -13,5 +13,6 @@ pub(crate) mod receivers;
 pub(crate) mod results;
 pub(crate) mod rule_result;
 pub(crate) mod rules;
+pub(crate) mod spare;
 pub(crate) mod wait_reason;
 pub(crate) mod withdrawal;

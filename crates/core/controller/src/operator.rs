@@ -35,6 +35,8 @@ pub enum OperatorAction {
         /// The reason for the abort.
         detail: String,
     },
+    /// Make the spare of this address, or this spare, visit every candidate.
+    Rehearse(FloatingIpName),
     /// Stop automatic moves for a while.
     Pause {
         /// Length of the pause; `None` selects the policy's default.
@@ -140,6 +142,18 @@ pub enum OperatorRefusal {
          --empty` closes it"
     )]
     Fixed(FloatingIpName),
+    /// Only the cluster moves a spare.
+    #[error("`{0}` is a spare, which the cluster moves by itself; `twinsite rehearse` starts that")]
+    Spare(FloatingIpName),
+    /// The address has no spare.
+    #[error(
+        "`{0}` has no spare address; add a [[floating_ip]] with `spare_of = \"{0}\"` to \
+         cluster.toml"
+    )]
+    NoSpare(FloatingIpName),
+    /// No rehearsal can begin now, for this reason.
+    #[error("no rehearsal can begin now: {0}; try again later")]
+    CannotRehearse(String),
     /// The address is being moved already.
     #[error("operation {0} is moving this address already; follow it, or abort it")]
     OperationRunning(OperationId),
@@ -271,6 +285,7 @@ impl OperatorRefusal {
             | Self::OwnerNotHeard(_)
             | Self::RulesFailed(_)
             | Self::Unwell(_)
+            | Self::CannotRehearse(_)
             | Self::RedisNotReady { .. }
             | Self::RemovalEndsQuorum { .. }
             | Self::WithdrawalEndsQuorum(_)
@@ -281,6 +296,8 @@ impl OperatorRefusal {
             | Self::UnknownNode(_)
             | Self::UnknownSite(_)
             | Self::Fixed(_)
+            | Self::Spare(_)
+            | Self::NoSpare(_)
             | Self::NoOperation(_)
             | Self::AlreadyOwner(_)
             | Self::NotRecovered

@@ -11,7 +11,7 @@ use crate::duties::{drills, records};
 use crate::evidence::leader_term::{LeaderTerm, PendingProposal, Subject};
 use crate::evidence::view::View;
 use crate::input::{CallId, ControllerEffect, ProposalFailure, ProposalId};
-use crate::moves::{journal, manual_moves};
+use crate::moves::{journal, manual_moves, spare};
 use crate::operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use crate::{quorum_guard, redis};
 use twinsite_model::{
@@ -272,6 +272,7 @@ impl Controller {
                 };
                 propose(pending, command)
             }
+            OperatorAction::Rehearse(ip) => plain(spare::request(&view, ip)?),
             OperatorAction::Abort { ip, detail } => {
                 let entry = state.floating_ips.get(ip);
                 let entry = entry.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(ip.clone()))?;

@@ -345,7 +345,7 @@ fn begin(primary: &RedisPrimary, to: Option<NodeId>, why: String) -> NextAction 
 /// so that sessions follow the meetings. A primary that an operator or a failover moved elsewhere
 /// stays there.
 fn replica_at_new_owner_site(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
-    let ip = view.spec.floating_ips.first()?;
+    let ip = view.spec.service_ips().next()?;
     let is_moving = view.operation(&ip.name).is_some();
     let owner = view
         .owner(&ip.name)

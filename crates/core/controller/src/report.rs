@@ -192,6 +192,8 @@ pub struct FloatingIpView {
     pub call: Option<(ProviderCallId, ProviderCallOutcome)>,
     /// Whether the node could move the address at its provider; `None` if it has no credentials.
     pub provider: Option<ProviderView>,
+    /// Time of the last change of a secret file for the provider.
+    pub credentials_at: Option<WallTime>,
     /// Result of probing the address like an external client.
     pub outside: Option<OutsideView>,
     /// A host outside the cluster that also answers for the address, as detected by the owner.

@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69, 73"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69, 73, 74"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -176,7 +176,17 @@ pub mod log_proposal {
         /// Since format 19. Records how a move of a floating IP to a node has ended.
         #[prost(message, tag = "73")]
         RecordMoveResult(super::RecordMoveResult),
+        /// Since format 19. Makes a spare address visit every candidate again.
+        #[prost(message, tag = "74")]
+        RequestRehearsal(super::RequestRehearsal),
     }
+}
+/// Marks the results of a spare address as outdated.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestRehearsal {
+    /// The spare's name.
+    #[prost(string, tag = "1")]
+    pub spare: ::prost::alloc::string::String,
 }
 /// Records how a move of a floating IP to a node has ended.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1327,6 +1337,12 @@ pub struct SnapshotMoveResult {
     /// Why the clients did not arrive, in one line; absent if they did.
     #[prost(string, optional, tag = "4")]
     pub failure: ::core::option::Option<::prost::alloc::string::String>,
+    /// Time of the last result without a failure, in milliseconds since the Unix epoch.
+    #[prost(uint64, optional, tag = "5")]
+    pub passed_at_ms: ::core::option::Option<u64>,
+    /// Whether a spare must visit the node again.
+    #[prost(bool, tag = "6")]
+    pub outdated: bool,
 }
 /// An order to refuse connections at a second entrance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1750,6 +1766,8 @@ pub enum LogReason {
     Unreachable = 12,
     /// Since format 17. An operator requested the move, and that it keeps no connection.
     OperatorClose = 13,
+    /// Since format 19. A spare address tests the way to a candidate.
+    Rehearsal = 14,
 }
 impl LogReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1772,6 +1790,7 @@ impl LogReason {
             Self::Reconfigured => "LOG_REASON_RECONFIGURED",
             Self::Unreachable => "LOG_REASON_UNREACHABLE",
             Self::OperatorClose => "LOG_REASON_OPERATOR_CLOSE",
+            Self::Rehearsal => "LOG_REASON_REHEARSAL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1791,6 +1810,7 @@ impl LogReason {
             "LOG_REASON_RECONFIGURED" => Some(Self::Reconfigured),
             "LOG_REASON_UNREACHABLE" => Some(Self::Unreachable),
             "LOG_REASON_OPERATOR_CLOSE" => Some(Self::OperatorClose),
+            "LOG_REASON_REHEARSAL" => Some(Self::Rehearsal),
             _ => None,
         }
     }

@@ -181,6 +181,7 @@ impl State {
                 took,
                 failure,
             } => Ok(self.record_move_result(ip, *node, *took, failure.as_deref())),
+            Command::RequestRehearsal { spare } => Ok(self.outdate_move_results(spare)),
             Command::PutNode { node } => self.put_node(revision, node),
             Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),
             Command::RaiseFormat { format } => self.raise_format(*format),

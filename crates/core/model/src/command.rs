@@ -387,6 +387,8 @@ pub enum Command {
         /// Why the clients did not arrive; `None` if they did.
         failure: Option<String>,
     },
+    /// Marks the results of a spare address as outdated, so that it visits every candidate again.
+    RequestRehearsal { spare: FloatingIpName },
 }
 
 /// A verdict to record.
@@ -433,7 +435,12 @@ impl Command {
                 keeps_connections: true,
                 ..
             } => Format::ROUTE_OUTAGES,
-            Self::RecordMoveResult { .. } => Format::MOVE_RESULTS,
+            Self::RecordMoveResult { .. }
+            | Self::RequestRehearsal { .. }
+            | Self::BeginOperation {
+                reason: Reason::Rehearsal,
+                ..
+            } => Format::MOVE_RESULTS,
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,
             Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => {

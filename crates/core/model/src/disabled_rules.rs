@@ -164,13 +164,15 @@ pub enum DisabledRule {
     WriterRivalIgnored,
     /// Consensus: a leader without a quorum keeps sending heartbeats.
     LeaderWithoutQuorumSpeaks,
+    /// Controller: the failover of an address waits while its spare moves.
+    FailoverWaitsForRehearsal,
     /// Controller: an owner that only the leader does not reach is replaced.
     OwnerBehindBridgeReplaced,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 77] = [
+    pub const ALL: [Self; 78] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -247,6 +249,7 @@ impl DisabledRule {
         Self::WriterNotWaitedFor,
         Self::WriterRivalIgnored,
         Self::LeaderWithoutQuorumSpeaks,
+        Self::FailoverWaitsForRehearsal,
         Self::OwnerBehindBridgeReplaced,
     ];
 

@@ -39,10 +39,10 @@ impl OperationKind {
     /// Returns the name for people. A graceful stop takes the steps of a failover, but nothing has
     /// failed.
     pub const fn title(self, reason: Reason) -> &'static str {
-        if matches!((self, reason), (Self::Failover, Reason::OwnerStopped)) {
-            "handover"
-        } else {
-            self.as_str()
+        match (self, reason) {
+            (Self::Failover, Reason::OwnerStopped) => "handover",
+            (_, Reason::Rehearsal) => "rehearsal",
+            _ => self.as_str(),
         }
     }
 
@@ -82,6 +82,8 @@ pub enum Reason {
     Unreachable,
     /// An operator requested the move, and that it keeps no connection.
     OperatorClose,
+    /// A spare address tests the way to a candidate.
+    Rehearsal,
 }
 
 impl Reason {

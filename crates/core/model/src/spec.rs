@@ -22,6 +22,7 @@ mod redis;
 mod routes;
 mod server;
 mod sessions;
+mod spares;
 mod tcp_route;
 mod timing;
 mod topology;
@@ -177,7 +178,9 @@ impl ClusterSpec {
     /// Each format includes all earlier ones. The checks therefore run from the newest format to
     /// the oldest, and the first match covers every other setting.
     pub(crate) fn required_format(&self) -> Format {
-        if self.is_of_format_18() {
+        if self.floating_ips.iter().any(FloatingIpSpec::is_spare) {
+            Format::MOVE_RESULTS
+        } else if self.is_of_format_18() {
             Format::ROUTE_OUTAGES
         } else if self.is_of_format_17() {
             Format::EXCLUSIONS

@@ -116,7 +116,7 @@ pub struct State {
     pub writers: SharedMap<RouteName, Writer>,
     /// The owner and the running operation of each floating IP.
     pub floating_ips: SharedMap<FloatingIpName, FloatingIpState>,
-    /// Changes of owner so far, over all floating IPs: the epoch of [`State::session_token`].
+    /// Changes of owner so far, of all floating IPs but spares: the epoch of [`State::session_token`].
     pub moves: Epoch,
     /// Whether automatic moves are paused, and until when.
     pub pause: Option<Pause>,

@@ -143,6 +143,9 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Abort(arguments) => {
             at_cluster(&arguments.client, operate::moves::abort(&arguments))
         }
+        CliCommand::Rehearse(arguments) => {
+            at_cluster(&arguments.client, operate::rehearse::rehearse(&arguments))
+        }
         CliCommand::Breaker(command) => {
             at_cluster(command.client(), operate::automation::breaker(&command))
         }

@@ -49,6 +49,8 @@ function addressView(address, index) {
   ]);
   return section(`${address.name} · ${address.address}${address.joins ? ` · second entrance to ${address.joins}` : ""}`,
     h("dl", { class: "facts" }, item("Owner", address.owner), item("Served, as seen from outside", address.served), item("Failover", address.failover)),
+    address.spare && h("dl", { class: "facts" },
+      h("div", {}, h("dt", {}, `Rehearsals: the spare ${address.spare}`), ...address.rehearsals.map((it) => h("dd", {}, fact(it))))),
     // Without a quorum, the running outage is not recorded yet.
     address.availability && page.overview.has_quorum && h("p", { class: "note" }, `Availability: ${address.availability.text}`),
     buttons.length > 0 && h("div", { class: "buttons" }, buttons));

@@ -341,6 +341,9 @@ pub struct ReportedAddress {
     /// Not set by a version that does not measure paths.
     #[prost(message, optional, tag = "17")]
     pub paths: ::core::option::Option<ReportedPaths>,
+    /// Time of the last change of a secret file for the provider, in milliseconds since the Unix epoch.
+    #[prost(uint64, optional, tag = "18")]
+    pub credentials_at_ms: ::core::option::Option<u64>,
 }
 /// The network paths between clients and the candidates of an address. A name that the receiver does not know means "unknown".
 #[derive(Clone, PartialEq, ::prost::Message)]

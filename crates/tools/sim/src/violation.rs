@@ -72,6 +72,8 @@ pub enum Rule {
     /// Under one lasting fault, a second entrance keeps its clients out only for a bounded time
     /// longer.
     SecondEntranceDoesNoHarm,
+    /// Clients get the same service with a spare address as without.
+    SpareChangesNothing,
     /// A node whose certificate is withdrawn gets no later entry.
     WithdrawnLearnsNothing,
     /// No assertion fails.

@@ -400,7 +400,7 @@ impl Attempt<'_> {
                 && let Some((kind, problem)) = failed
             {
                 let cluster = self.cluster.state();
-                let ips = cluster.spec.iter().flat_map(|spec| &spec.floating_ips);
+                let ips = cluster.spec.iter().flat_map(|spec| spec.service_ips());
                 let addresses: Vec<_> = ips.map(|ip| ip.address).collect();
                 return Some(failed_validation(
                     &state.identifier().to_string(),

@@ -209,6 +209,7 @@ impl Client {
         &self,
         path: &str,
         server: &str,
+        priority: Priority,
         until: BootTime,
         is_sent: Arc<AtomicBool>,
     ) -> Result<Option<String>, CallError> {
@@ -226,7 +227,7 @@ impl Client {
                 Method::POST,
                 path,
                 form,
-                options.counted(&self.moves, Priority::Move),
+                options.counted(&self.moves, priority),
             )
             .await?;
         Ok(parse::<FailoverResponse>(&response)?

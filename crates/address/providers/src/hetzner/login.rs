@@ -1,8 +1,9 @@
 //! Keeps a wrong password from blocking the host. Robot blocks an IP address for ten minutes after
 //! three failed logins.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::time::Instant;
+use twinsite_model::WallTime;
 
 /// Duration of a block, and the period in which failed logins are assumed to count.
 const BLOCK_DURATION: Duration = Duration::from_mins(10);
@@ -13,7 +14,7 @@ const FAILURES_MAX: usize = 2;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PasswordVersion {
     pub(super) digest: Vec<u8>,
-    pub(super) modified: Option<SystemTime>,
+    pub(super) modified: Option<WallTime>,
 }
 
 /// The results of this process's logins.

@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::fmt;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_connector::TlsSetupError;
 use twinsite_floating_ip::boot_now;
-use twinsite_model::BootTime;
+use twinsite_model::{BootTime, WallTime};
 
 /// Number of requests per minute that OVH's maintainers call safe for one consumer key. The real
 /// limit is not published.
@@ -238,7 +238,7 @@ impl Client {
     }
 
     /// Returns the time of the last change of a secret file.
-    pub(super) fn credentials_modified(&self) -> Option<SystemTime> {
+    pub(super) fn credentials_modified(&self) -> Option<WallTime> {
         match &self.login {
             OvhLogin::Application {
                 secret, consumer, ..
@@ -325,18 +325,12 @@ impl Client {
         &self,
         path: &str,
         body: String,
+        priority: Priority,
         until: BootTime,
     ) -> Result<(T, String), CallError> {
         let timeout = until.since(boot_now());
         let called = self
-            .call(
-                &Method::POST,
-                path,
-                body,
-                Priority::Move,
-                timeout,
-                Some(until),
-            )
+            .call(&Method::POST, path, body, priority, timeout, Some(until))
             .await;
 
         let called = called.and_then(|(response, query)| parse_body(&response, query));

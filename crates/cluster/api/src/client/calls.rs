@@ -276,6 +276,16 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
+    /// Makes the spare of an address visit every candidate.
+    pub async fn rehearse(&self, ip: Option<&str>) -> Result<Revision, ApiError> {
+        let request = v1::RehearseRequest {
+            mutation: Some(new_mutation()),
+            floating_ip: ip.unwrap_or_default().to_owned(),
+        };
+        let answer = call!(self, MaintenanceServiceClient, rehearse, request);
+        Ok(Revision(answer.await?.revision))
+    }
+
     /// Opens or closes a second entrance.
     pub async fn set_entrance(
         &self,

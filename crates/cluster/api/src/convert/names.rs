@@ -66,6 +66,7 @@ mirror! {
         Reconfigured = Reconfigured,
         Unreachable = Unreachable,
         OperatorClose = OperatorClose,
+        Rehearsal = Rehearsal,
     }
 }
 mirror! {

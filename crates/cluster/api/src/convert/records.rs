@@ -60,7 +60,7 @@ pub fn availability_to_pb(state: &State, now: WallTime) -> Vec<v1::Availability>
         return Vec::new();
     }
 
-    let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
+    let ips = state.spec.iter().flat_map(|spec| spec.service_ips());
 
     let of_address = ips.map(|ip| {
         let total = state.outages.availability(&ip.name, now.max(state.wall));

@@ -66,6 +66,7 @@ pub fn state_to_pb(state: &State) -> v1::State {
         history: state
             .history
             .iter()
+            .filter(|operation| !state.is_spare(&operation.ip))
             .map(|operation| operation_to_pb(state, operation))
             .collect(),
         outages: shown_outages(state),
@@ -287,6 +288,9 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
                 .map(ToString::to_string)
                 .unwrap_or_default(),
             fixed: ip.is_fixed(),
+            spare: spec
+                .spare_for(ip)
+                .map(|spare| spare_to_pb(state, spec, spare)),
             closure: state.closure(&ip.name).map(|closure| v1::Closure {
                 since_ms: closure.since.0,
                 why: closure.why.clone(),
@@ -301,7 +305,33 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
                 .map(|operation| operation_to_pb(state, operation)),
         }
     };
-    spec.floating_ips.iter().map(floating_ip).collect()
+    spec.service_ips().map(floating_ip).collect()
+}
+
+fn spare_to_pb(state: &State, spec: &ClusterSpec, spare: &spec::FloatingIpSpec) -> v1::Spare {
+    let rehearsal = |node: &NodeSpec| {
+        let result = state.move_result(&spare.name, node.id);
+        v1::Rehearsal {
+            node: node.id.0,
+            node_name: node.name.to_string(),
+            passed_ms: result.and_then(|it| it.passed_at).map(|at| at.0),
+            took_ms: result.and_then(|it| it.took).map(millis),
+            failure: result.and_then(|it| it.failure.clone()).unwrap_or_default(),
+            pending: result.is_none_or(|it| it.is_outdated),
+        }
+    };
+    let entry = state.floating_ips.get(&spare.name);
+    let operation = entry.and_then(|entry| entry.operation.as_ref());
+
+    v1::Spare {
+        name: spare.name.to_string(),
+        address: spare.address.to_string(),
+        owner: state
+            .owner(&spare.name)
+            .map(|owner| owner_to_pb(Some(state), owner)),
+        operation: operation.map(|operation| operation_to_pb(state, operation)),
+        rehearsals: spec.candidates(spare).map(rehearsal).collect(),
+    }
 }
 
 /// Converts an owner. Takes its name and site from the specification, if `state` is given.

@@ -1,6 +1,6 @@
 //! Pauses, drains, the breaker and the specification.
 
-use super::context::{Context, invalid, parsed, shortened, state};
+use super::context::{Context, floating_ip, invalid, parsed, shortened, state};
 use super::mutation::change_requests;
 use crate::backend::Mutation;
 use crate::convert::specs_to_pb;
@@ -21,6 +21,7 @@ change_requests!(
     ApplySpecRequest,
     ConfirmTrialRequest,
     PauseRequest,
+    RehearseRequest,
     ResetBreakerRequest,
     ResumeRequest,
     SetDrainRequest,
@@ -110,6 +111,21 @@ impl MaintenanceService for Service {
             )
             .await?;
         Ok(Response::new(v1::ResetBreakerResponse {
+            revision: revision.0,
+        }))
+    }
+
+    async fn rehearse(
+        &self,
+        request: Request<v1::RehearseRequest>,
+    ) -> Result<Response<v1::RehearseResponse>, Status> {
+        let (caller, given, request) = self.0.change(request, Role::Operator)?;
+        let backend = &self.0.backend;
+        let ip = floating_ip(&backend.local_state(), &request.floating_ip)?;
+        let revision = backend
+            .change(&caller, given, OperatorAction::Rehearse(ip))
+            .await?;
+        Ok(Response::new(v1::RehearseResponse {
             revision: revision.0,
         }))
     }

@@ -47,7 +47,7 @@ impl Arrivals {
         readings: impl Fn(&FloatingIpName) -> Vec<RoutingView>,
     ) -> bool {
         let before = std::mem::take(&mut self.0);
-        for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
+        for ip in state.spec.iter().flat_map(|spec| spec.service_ips()) {
             let Some(owner) = state.owner(&ip.name) else {
                 continue;
             };

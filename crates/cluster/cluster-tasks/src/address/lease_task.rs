@@ -249,7 +249,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         });
         let is_late =
             M::boot_now().since(shutdown_at) >= REASSIGNMENT_TIMEOUT.min(2 * self.timing.lease);
-        !owns || is_late || self.is_reload_settled.load(Ordering::Relaxed)
+        // A spare often has no other node to go to, and no client waits for it.
+        let is_spare = state.is_spare(&self.identity.ip);
+        !owns || is_spare || is_late || self.is_reload_settled.load(Ordering::Relaxed)
     }
 
     /// Passes the committed timing and the number of addresses to the client. With many addresses,
@@ -257,7 +259,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     fn follow_timing(&mut self, client: &mut LeaseClient) {
         let state = self.raft.state();
         let Some(spec) = &state.spec else { return };
-        client.set_address_count(spec.floating_ips.len());
+        client.set_address_count(spec.service_ips().count());
         let timing = spec.timing();
         if timing != self.timing {
             self.timing = timing;

@@ -145,6 +145,8 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
         }
 
         self.clear_obsolete_call_error(calls);
+        let credentials_at = self.api.credentials_modified();
+        self.update_status(|status| status.credentials_at = credentials_at);
 
         let status = self.provider_statuses.of::<M>(&self.ip);
         let now = M::boot_now();

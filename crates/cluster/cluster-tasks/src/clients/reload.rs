@@ -85,14 +85,13 @@ pub async fn admit_reload<M: NodeRuntime, P: PeerRpc>(
 /// Whether an address is still assigned to an earlier process of this node.
 fn previous_process_is_owner<M: NodeRuntime, P: PeerRpc>(context: &NodeContext<M, P>) -> bool {
     let state = context.raft.state();
-    let mut owners = state.floating_ips.keys().filter_map(|ip| state.owner(ip));
+    let mut owners = state.service_ips().filter_map(|(_, ip)| ip.owner.as_ref());
     owners.any(|owner| owner.node == context.me && owner.incarnation < context.incarnation)
 }
 
 fn moving_address(state: &State) -> Option<&FloatingIpName> {
     state
-        .floating_ips
-        .iter()
+        .service_ips()
         .find_map(|(ip, entry)| entry.operation.as_ref().map(|_| ip))
 }
 
@@ -112,7 +111,7 @@ impl ClientTraffic {
 
         let is_own =
             |ip: &&FloatingIpSpec| state.owner(&ip.name).is_some_and(|owner| owner.node == me);
-        let owned: Vec<_> = spec.floating_ips.iter().filter(is_own).collect();
+        let owned: Vec<_> = spec.service_ips().filter(is_own).collect();
         let not_kept = |ip: &FloatingIpSpec, why: &str| ReloadRefusal::NotKept {
             ip: ip.name.clone(),
             why: why.to_owned(),

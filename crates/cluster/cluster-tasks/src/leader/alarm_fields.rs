@@ -40,7 +40,7 @@ impl<'a> AlarmFields<'a> {
                 detail: Some(format!("conflicting host {hardware} also responds")),
                 ..Self::about(ip)
             },
-            Alarm::NodeUnable { ip, node, why } | Alarm::MoveFailed { ip, node, why } => Self {
+            Alarm::NodeUnable { ip, node, why } | Alarm::MoveFailed { ip, node, why, .. } => Self {
                 detail: Some(why.clone()),
                 ..Self::about(ip).at(*node)
             },

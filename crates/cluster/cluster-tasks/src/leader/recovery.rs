@@ -75,7 +75,7 @@ pub fn pending_recovery(
         return pending;
     };
     if note.attested {
-        let waiting = state.floating_ips.iter().filter(|(_, entry)| {
+        let waiting = state.service_ips().filter(|(_, entry)| {
             let owner = entry.owner.as_ref();
             let is_owner_lost =
                 owner.is_some_and(|owner| owner.token.generation < disk && note.lost(owner.node));

@@ -46,9 +46,8 @@ pub async fn transfer_leadership<M: NodeRuntime>(
     let faulty = faulty_nodes(raft, controller).await;
     let state = raft.state();
     let owner_sites: BTreeSet<_> = state
-        .floating_ips
-        .keys()
-        .filter_map(|ip| state.owner_site(ip).cloned())
+        .service_ips()
+        .filter_map(|(ip, _)| state.owner_site(ip).cloned())
         .collect();
     let site = |node: &NodeId| {
         state

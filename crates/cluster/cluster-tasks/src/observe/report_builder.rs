@@ -92,11 +92,7 @@ pub struct ClientActivity {
 pub fn unable_to_serve(state: &State, me: NodeId, obstacles: &PreflightFailures) -> Option<String> {
     let spec = state.spec.as_ref()?;
     let mut first = None;
-    for ip in spec
-        .floating_ips
-        .iter()
-        .filter(|ip| spec.is_candidate(ip, me))
-    {
+    for ip in spec.service_ips().filter(|ip| spec.is_candidate(ip, me)) {
         let why = obstacles.get(&ip.name)?;
         first.get_or_insert_with(|| format!("{} could not be served here: {why}", ip.name));
     }
@@ -344,6 +340,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
                     .set(is_able);
                 view.routing = status.routing;
                 view.call = status.call;
+                view.credentials_at = status.credentials_at;
                 view.provider = Some(provider);
             }
 

@@ -421,7 +421,7 @@ fn serves_without_quorum(state: &State, report: &NodeReport) -> bool {
     let mut ips = state
         .spec
         .iter()
-        .flat_map(|spec| &spec.floating_ips)
+        .flat_map(|spec| spec.service_ips())
         .filter(|ip| ip.serves_without_quorum());
     ips.any(|ip| {
         state

@@ -46,8 +46,7 @@ impl AddressRoles {
     ) {
         let Some(spec) = &state.spec else { return };
         let own = spec
-            .floating_ips
-            .iter()
+            .service_ips()
             .filter(|ip| can_keep(ip) && spec.candidates(ip).any(|node| node.id == me));
 
         let roles = own.map(|ip| {

@@ -35,8 +35,7 @@ impl Grants {
         };
 
         Self(
-            spec.floating_ips
-                .iter()
+            spec.service_ips()
                 .filter(|ip| can_keep(ip))
                 .map(|ip| (ip.address, grant(ip)))
                 .collect(),

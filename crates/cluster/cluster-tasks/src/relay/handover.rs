@@ -112,7 +112,7 @@ impl Relay {
             next.is_some()
         });
 
-        for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
+        for ip in state.spec.iter().flat_map(|spec| spec.service_ips()) {
             let needs_handover =
                 |operation: &&Operation| self.needs_handover(operation, ip, incarnation);
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// The silence that is granted until a first response shows the peer's distance.
 const SILENCE_AT_FIRST: Duration = Duration::from_secs(2);
-/// Round trips until the first response on a new connection: TCP, TLS, the call, and a margin.
-const ROUND_TRIPS: u32 = 4;
+/// The silence that is granted, in round trips. A heartbeat times out after two. So one lost packet
+/// costs a heartbeat, and so does the handshake of each of two new connections.
+const ROUND_TRIPS: u32 = 8;
 
 /// Tracks for how long the calls to a peer have been unanswered. `Time` is a reading of any clock.
 ///
@@ -73,10 +74,25 @@ mod tests {
         calls.find(|at| timer.begin_call(later + ms(*at), ms(500)))
     }
 
+    /// Each heartbeat times out after two round trips, and a new connection responds after three.
+    #[test]
+    fn heartbeats_to_a_distant_peer_resume_after_a_lost_packet() {
+        let round_trip = Duration::from_millis(300);
+        let timeout = 2 * round_trip + Duration::from_millis(1);
+        let mut timer = SilenceTimer::default();
+        timer.record_response(round_trip);
+
+        // The first is lost, the second opens another connection, and the third is lost too.
+        for heartbeat in 0..4 {
+            let is_replaced = timer.begin_call(heartbeat * timeout, Duration::from_secs(1));
+            assert!(!is_replaced, "heartbeat {heartbeat}");
+        }
+    }
+
     #[test]
     fn a_distant_peer_gets_the_time_for_a_new_connection() {
         assert_eq!(replaced_after(Some(10)), Some(600));
-        assert_eq!(replaced_after(Some(350)), Some(1_500));
+        assert_eq!(replaced_after(Some(350)), Some(2_900));
         assert_eq!(replaced_after(Some(9_000)), Some(4_100));
         assert_eq!(replaced_after(None), Some(2_100));
     }

@@ -53,8 +53,7 @@ pub fn election_order(state: &State) -> Vec<NodeId> {
 
     let owned = |node: &NodeSpec| {
         let sites = spec
-            .floating_ips
-            .iter()
+            .service_ips()
             .filter_map(|ip| state.owner_site(&ip.name));
         sites.filter(|site| **site == node.site).count()
     };
@@ -382,7 +381,7 @@ fn owners_are_healthy(view: &View<'_>) -> bool {
         return false;
     }
 
-    let named = view.spec.floating_ips.iter().map(|ip| &ip.name);
+    let named = view.spec.service_ips().map(|ip| &ip.name);
     named
         .filter_map(|ip| Some((ip, view.state.floating_ips.get(ip)?)))
         .all(|(ip, entry)| {

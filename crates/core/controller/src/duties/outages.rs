@@ -107,7 +107,7 @@ impl OutageMeter {
             return self.next_round;
         }
 
-        for ip in &view.spec.floating_ips {
+        for ip in view.spec.service_ips() {
             if !self.addresses.contains_key(&ip.name) {
                 self.addresses
                     .insert(ip.name.clone(), AddressMeter::new(view, ip));

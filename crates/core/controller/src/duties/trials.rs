@@ -52,8 +52,7 @@ impl TrialJudge {
 
         let is_moving = view
             .spec
-            .floating_ips
-            .iter()
+            .service_ips()
             .any(|ip| view.operation(&ip.name).is_some());
         let mut problems = problems::all(view, me).into_iter();
         let Some(failure) = problems.find(|it| is_failure(it, is_time_over)) else {
@@ -93,7 +92,7 @@ impl TrialJudge {
 /// Returns the time by which a trial without a failure is prolonged, because the service is not
 /// confirmed now.
 fn evidence_wait(view: &View<'_>, is_moving: bool) -> Duration {
-    let mut ips = view.spec.floating_ips.iter();
+    let mut ips = view.spec.service_ips();
     let is_unknown = ips.any(|ip| service::of(view, ip) == Service::Unknown);
     if is_unknown || is_moving {
         EVIDENCE_WAIT_MAX

@@ -198,7 +198,7 @@ impl Index {
             .filter_map(|site| expected(&site.name))
             .collect();
         self.owned.clear();
-        for ip in &spec.floating_ips {
+        for ip in spec.service_ips() {
             let place = state
                 .owner(&ip.name)
                 .and_then(|owner| self.nodes.get(&owner.node));

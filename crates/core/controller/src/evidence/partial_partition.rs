@@ -94,7 +94,7 @@ pub(crate) fn owned_addresses<'a>(
     node: NodeId,
 ) -> impl Iterator<Item = &'a FloatingIpSpec> + use<'a> {
     let view = *view;
-    view.spec.floating_ips.iter().filter(move |ip| {
+    view.spec.service_ips().filter(move |ip| {
         let owner = view.owner(&ip.name);
         !ip.is_fixed() && owner.is_some_and(|owner| owner.node == node && !owner.revoked)
     })

@@ -303,7 +303,7 @@ pub(crate) fn at_owner<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<&'a A
 /// Returns the troubled routes that clients meet, each in its worst state. Without a running owner,
 /// a route counts if it is troubled at every node.
 pub(crate) fn met_by_clients<'a>(view: &View<'a>) -> BTreeMap<&'a RouteId, RouteState> {
-    let ips = view.spec.floating_ips.iter().map(|ip| &ip.name);
+    let ips = view.spec.service_ips().map(|ip| &ip.name);
     let mut owners = ips.clone().filter_map(|ip| view.owner(ip));
     if !owners.any(|owner| view.contact(owner.node).is_heard()) {
         let common = view.leader_term.routes.common.iter();

@@ -88,7 +88,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     alarms.extend(lesser_faults(view).chain(probe_warnings(view)));
 
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
-    for ip in &view.spec.floating_ips {
+    for ip in view.spec.service_ips() {
         add_address_conditions(view, ip, misannounced, &mut alarms);
     }
 
@@ -99,7 +99,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
 fn route_alarms(view: &View<'_>) -> Vec<Alarm> {
     // `NotServed` stands for the HTTP routes of an address at which all routes are down.
     let is_part_of_outage = |route: &RouteId| {
-        view.spec.floating_ips.iter().any(|ip| {
+        view.spec.service_ips().any(|ip| {
             routes::at_owner(view, &ip.name).is_some_and(|routes| routes.are_all_down)
                 && view.index.routes.is_at(ip, route)
         })
@@ -175,6 +175,7 @@ fn add_address_conditions(
     );
 
     alarms.extend(failed_moves(view, ip));
+    alarms.extend(failed_rehearsals(view, ip));
 
     // The provider's routing is `pending` while it does not lead to the owner. That is normal
     // for the usual time of a move, as long as some node can call the provider.
@@ -227,6 +228,23 @@ fn failed_moves(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Alarm> {
             why: view.state.move_failure(&ip.name, node.id)?.to_owned(),
             ip: ip.name.clone(),
             node: node.id,
+            is_rehearsal: false,
+        })
+    });
+    alarms.collect()
+}
+
+/// Returns an alarm for each candidate at which the spare of an address has failed.
+fn failed_rehearsals(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Alarm> {
+    let Some(spare) = view.spec.spare_for(ip) else {
+        return Vec::new();
+    };
+    let alarms = view.spec.candidates(ip).filter_map(|node| {
+        Some(Alarm::MoveFailed {
+            why: view.state.move_failure(&spare.name, node.id)?.to_owned(),
+            ip: ip.name.clone(),
+            node: node.id,
+            is_rehearsal: true,
         })
     });
     alarms.collect()
@@ -324,8 +342,7 @@ fn node_unable(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Ala
 fn probe_warnings(view: &View<'_>) -> impl Iterator<Item = Alarm> {
     let settled = view
         .spec
-        .floating_ips
-        .iter()
+        .service_ips()
         .filter(|ip| view.operation(&ip.name).is_none());
     let warnings: BTreeMap<_, _> = settled
         .flat_map(|ip| Outside::of(view, ip).warnings())

@@ -22,14 +22,14 @@ use twinsite_model::{
     DisabledRule, FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason,
 };
 
-/// Explains one address. Returns `None` for an unknown address.
+/// Explains one address. Returns `None` for an unknown address, and for a spare.
 pub(crate) fn explain(
     view: &View<'_>,
     me: NodeId,
     leads: bool,
     name: &FloatingIpName,
 ) -> Option<Explanation> {
-    let ip = view.ip(name)?;
+    let ip = view.ip(name).filter(|ip| !ip.is_spare())?;
     let moving = moving(view, ip);
     let knows_voters = leads && view.awaits_first_reports(view.voters()).is_none();
     let tolerated = || VoterCount::of(view, me).tolerated_failures();
@@ -216,18 +216,6 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
 
     // Rank and check the nodes as the automatic failover from a silent owner would. For an unserved
     // address, the rules that are only precautions forbid nothing.
-    let owner = view.owner(&ip.name).map(|owner| owner.node);
-    let near = owner.and_then(|owner| view.site_of(owner));
-    let ranked = placement::ranked(
-        view,
-        ip,
-        Preference {
-            near,
-            last: owner,
-            lost_host: owner,
-            ..Preference::default()
-        },
-    );
     let urgency = MoveUrgency {
         automatic: true,
         unserved: true,
@@ -241,7 +229,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     // collects the reasons against the standbys.
     let mut best_rule_results = Vec::new();
     let mut nodes_by_fault = BTreeMap::<_, Vec<_>>::new();
-    for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
+    for node in placement::standbys(view, ip) {
         // A real failover takes an unready or faulty node as a last resort. The forecast promises
         // service, so it rejects such a node, even for a fault that all candidates share. A shared
         // fault of a single route does not count, because the failover would not cause it.

@@ -10,7 +10,9 @@ use crate::evidence::routes;
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
 use crate::moves::receivers;
+use crate::moves::spare::{self, SpareDecision};
 use std::collections::{BTreeMap, BTreeSet};
+use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FloatingIpName, NodeId, RouteId};
 
 /// The leader's summary of the cluster.
@@ -30,6 +32,8 @@ pub struct Summary {
     pub receivers: BTreeMap<FloatingIpName, BTreeSet<NodeId>>,
     /// For each address, the untested parts of its failover.
     pub untested: BTreeMap<FloatingIpName, Vec<String>>,
+    /// Why the spare of an address can begin no rehearsal now.
+    pub rehearsal_obstacles: BTreeMap<FloatingIpName, String>,
 }
 
 /// The most important fact about the cluster.
@@ -93,7 +97,7 @@ impl Headline {
 }
 
 pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
-    let unable = view.spec.floating_ips.iter().flat_map(|ip| {
+    let unable = view.spec.service_ips().flat_map(|ip| {
         view.spec.candidates(ip).filter_map(move |node| {
             Some((
                 ip.name.clone(),
@@ -117,7 +121,7 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
         problems.insert(0, problems::no_failover(view, why));
     }
 
-    let ips = || view.spec.floating_ips.iter();
+    let ips = || view.spec.service_ips();
     Summary {
         headline,
         problems,
@@ -130,6 +134,17 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
         untested: ips()
             .map(|ip| (ip.name.clone(), untested::lines(view, ip)))
             .collect(),
+        rehearsal_obstacles: ips()
+            .filter_map(|ip| Some((ip.name.clone(), rehearsal_obstacle(view, ip)?)))
+            .collect(),
+    }
+}
+
+fn rehearsal_obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
+    let spare = view.spec.spare_for(ip)?;
+    match spare::decide(view, spare) {
+        SpareDecision::Wait(why) if view.operation(&spare.name).is_none() => Some(why),
+        _ => None,
     }
 }
 
@@ -162,7 +177,7 @@ fn served_entrances(view: &View<'_>) -> Vec<FloatingIpName> {
 /// Returns the most severe fact. The order is: outages, running moves, packet loss, critical
 /// alarms, missing evidence, an impossible failover, and other problems.
 fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
-    let ips = &view.spec.floating_ips;
+    let ips = || view.spec.service_ips();
 
     // `down` also finds outages that the impact may miss, such as that of a lost owner. A missing
     // certificate is left out, because it has a headline of its own.
@@ -178,11 +193,11 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
 
     // Probes are expected to fail during a move, so a moving address counts as an outage only
     // through `down`. The worst impact sorts first.
-    let settled = ips.iter().filter(|ip| view.operation(&ip.name).is_none());
+    let settled = ips().filter(|ip| view.operation(&ip.name).is_none());
     let worst = settled
         .map(|ip| (grade::impact(view, ip), &ip.name))
         .min_by_key(|(impact, _)| *impact);
-    match (worst, ips.iter().find_map(|ip| view.operation(&ip.name))) {
+    match (worst, ips().find_map(|ip| view.operation(&ip.name))) {
         (Some((Impact::NotServed, ip)), _) => return Headline::NotServed(ip.clone()),
         _ if certificates::are_missing(view) => return Headline::NoCertificate,
         // The probes get no response at one port. The headline does not wait for the raised alarm.
@@ -227,7 +242,7 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
 
     // `Ready` promises a failover, which a cluster without floating IPs cannot do.
     match problems.len() {
-        0 if ips.is_empty() => Headline::Healthy,
+        0 if ips().next().is_none() => Headline::Healthy,
         0 => Headline::Ready,
         count => Headline::Problems(count),
     }

@@ -102,6 +102,8 @@ pub enum Alarm {
         node: NodeId,
         /// The step that failed, in one line.
         why: String,
+        /// Whether it was a move of the address's spare.
+        is_rehearsal: bool,
     },
     /// The committed owner, the held address, the external probes and the announcements are
     /// inconsistent.

@@ -55,10 +55,16 @@ pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Prediction
     }
 
     // The slowest candidate counts, because any of them may be the target.
+    let addresses = [Some(ip), view.spec.spare_for(ip)].into_iter().flatten();
+    let newest_time = |node| {
+        let results = addresses
+            .clone()
+            .filter_map(|ip| view.state.move_result(&ip.name, node));
+        let timed = results.filter(|result| result.took.is_some());
+        timed.max_by_key(|result| result.passed_at)?.took
+    };
     let candidates = view.spec.candidates(ip);
-    let measured: Vec<_> = candidates
-        .filter_map(|node| view.state.move_result(&ip.name, node.id)?.took)
-        .collect();
+    let measured: Vec<_> = candidates.filter_map(|node| newest_time(node.id)).collect();
     match measured.iter().max() {
         Some(took) => Prediction {
             about: *took,

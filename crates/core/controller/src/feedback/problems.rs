@@ -353,7 +353,7 @@ fn follows_from_node_fault(
     match symptom {
         Symptom::Down(_, Failure::Vacant(Some(node)))
         | Symptom::Alarm(Alarm::RequestsFail { node, .. }) => nodes.contains(node),
-        Symptom::Alarm(Alarm::TcpRouteDown { .. }) => view.spec.floating_ips.iter().any(|ip| {
+        Symptom::Alarm(Alarm::TcpRouteDown { .. }) => view.spec.service_ips().any(|ip| {
             has_faulty_owner(&ip.name)
                 && routes::at_owner(view, &ip.name).is_some_and(|it| it.are_all_down)
         }),

@@ -13,10 +13,15 @@ pub(super) fn lines(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<String> {
         return Vec::new();
     };
 
-    // A standby with a fault has a line that says more.
+    // A standby with a fault or a rehearsal has a line that says more.
     let standbys = grade::others(view, ip, owner.node);
     let standbys = standbys.filter(|node| grade::fault(view, ip, *node).is_none());
+    let spare = view.spec.spare_for(ip);
+    let is_rehearsed = |node: &NodeId| {
+        spare.is_some_and(|spare| view.state.move_result(&spare.name, *node).is_some())
+    };
     standbys
+        .filter(|node| !is_rehearsed(node))
         .flat_map(|node| [ports(view, ip, node), route(view, ip, node)])
         .flatten()
         .collect()

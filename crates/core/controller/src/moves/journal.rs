@@ -227,6 +227,9 @@ impl Journal<'_> {
             StepProgress::WaitingFor(format!("{target} to hold the address"))
         } else if !routed {
             StepProgress::Done(format!("{target} is seen to hold the address"))
+        } else if self.ip.is_spare() && Outside::of(self.view, self.ip).verifier().is_some() {
+            // The provider is asked about a spare too rarely to time its move.
+            StepProgress::Done(format!("{target} holds the address, and gets its packets"))
         } else if provider_calls::route(self.view, &self.ip.name)
             == Route::To(self.operation.target)
         {
@@ -247,7 +250,9 @@ impl Journal<'_> {
 
     /// Announce step: waits until no meeting instance announces a wrong address.
     fn announce(&self) -> NextAction {
-        let progress = if let Some(line) = misannounced(self.view).first() {
+        let progress = if self.ip.is_spare() {
+            StepProgress::Done(String::new())
+        } else if let Some(line) = misannounced(self.view).first() {
             StepProgress::WaitingFor(line.clone())
         } else if !self.view.spec.media.enabled {
             StepProgress::Done(String::new())
@@ -401,7 +406,7 @@ impl Journal<'_> {
         }
     }
 
-    /// Returns why the target would probably not serve the address. Two kinds of move ignore its
+    /// Returns why the target would probably not serve the address. Three kinds of move ignore its
     /// faults, and only need it to be prepared.
     fn why_unready(&self, node: &NodeSpec) -> Option<String> {
         // A move for a fault has compared the grades at its start. They are not compared again,
@@ -418,7 +423,8 @@ impl Journal<'_> {
                 .as_ref()
                 .is_some_and(|from| from.node == node.id);
 
-        if is_for_fault || is_successor {
+        // A rehearsal exists to find faults.
+        if is_for_fault || is_successor || self.ip.is_spare() {
             rules::unprepared(self.view, node)
         } else {
             rules::unready(self.view, self.ip, node)
@@ -426,11 +432,11 @@ impl Journal<'_> {
     }
 
     /// Handles a target that is lost before it gets the token. Aborts the move if the owner is
-    /// healthy, and picks another target otherwise.
+    /// healthy or the address is a spare, and picks another target otherwise.
     fn abort_or_retarget(&self, why: &str) -> Option<Command> {
         let drains = self.operation.current() == Some(Step::Drain);
         let other = self.other_target(OldSite::Excluded);
-        if drains || (other.is_none() && self.owner_is_healthy()) {
+        if drains || self.ip.is_spare() || (other.is_none() && self.owner_is_healthy()) {
             return Some(Command::AbortOperation {
                 ip: self.ip.name.clone(),
                 operation: self.operation.id,

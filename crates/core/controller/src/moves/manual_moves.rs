@@ -172,6 +172,10 @@ fn matching_nodes<'a>(
         return Err(OperatorRefusal::Fixed(ip.name.clone()));
     }
 
+    if ip.is_spare() {
+        return Err(OperatorRefusal::Spare(ip.name.clone()));
+    }
+
     let sites = view.spec.owner_sites(ip);
     let owner = owner.map(|owner| owner.node);
     // `last` only lowers the owner's rank, so the owner must still be filtered out.

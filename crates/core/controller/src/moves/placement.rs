@@ -164,7 +164,7 @@ struct Rank {
     is_unprepared: bool,
     runs_fatal_version: bool,
     is_last_choice: bool,
-    /// The last move to it did not bring the clients there.
+    /// The last move to it did not bring the clients there, or its rehearsal has failed.
     has_failed_move: bool,
     /// Its site has fewer healthy upstreams than the policy demands.
     is_at_unhealthy_site: bool,
@@ -302,10 +302,13 @@ fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bo
 }
 
 /// Whether no address has moved since the founding or the recovery. Another address does not count
-/// if it is a second entrance, which may have fewer candidates to wait for.
+/// if it is a spare, or a second entrance, which may have fewer candidates to wait for.
 fn is_first_placement(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
     view.state.history.iter().all(|made| {
-        made.ip != ip.name && view.ip(&made.ip).is_some_and(|other| other.joins.is_some())
+        made.ip != ip.name
+            && view
+                .ip(&made.ip)
+                .is_some_and(|other| other.joins.is_some() || other.is_spare())
     })
 }
 
@@ -490,6 +493,10 @@ pub(crate) fn ranked<'a>(
         }
     };
 
+    let spare = view.spec.spare_for(ip);
+    let has_failed_move =
+        |ip: &FloatingIpSpec, node: &NodeSpec| view.state.move_failure(&ip.name, node.id).is_some();
+
     let unsound = VoterCount::of(view, view.leader).unsound;
     let rank = |node: &NodeSpec| {
         Some(Rank {
@@ -500,7 +507,8 @@ pub(crate) fn ranked<'a>(
             runs_fatal_version: preference.fatal_version.is_some()
                 && preference.fatal_version == version(node),
             is_last_choice: preference.last == Some(node.id),
-            has_failed_move: view.state.move_failure(&ip.name, node.id).is_some(),
+            has_failed_move: has_failed_move(ip, node)
+                || spare.is_some_and(|spare| has_failed_move(spare, node)),
             is_at_unhealthy_site: healthy_at(&node.site) < view.healthy_min(),
             lacks_store: rules::lacks_store(view, node),
             is_degraded: rules::is_degraded(view, node) || unsound.contains_key(&node.id),
@@ -523,6 +531,20 @@ pub(crate) fn ranked<'a>(
         .collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, node)| node).collect()
+}
+
+/// Returns the other candidates in the order in which they would replace a silent owner.
+pub(crate) fn standbys<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Vec<&'a NodeSpec> {
+    let owner = view.owner(&ip.name).map(|owner| owner.node);
+    let preference = Preference {
+        near: owner.and_then(|owner| view.site_of(owner)),
+        lost_host: owner,
+        ..Preference::default()
+    };
+
+    let mut nodes = ranked(view, ip, preference);
+    nodes.retain(|node| Some(node.id) != owner);
+    nodes
 }
 
 /// Returns the failed owners. This includes the current owner if it is gone without having served,

@@ -91,8 +91,12 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec) -> NextAction {
         return NextAction::default();
     };
 
+    // No client waits for a spare, so only its moves make calls. That limits the attempts.
+    let is_resting_spare = ip.is_spare() && entry.operation.is_none();
+
     match &entry.call {
         Some(call) => track_call(view, &ip.name, call),
+        None if is_resting_spare => NextAction::default(),
         None => match &entry.owner {
             // The survivor of a forced recovery does not know which calls were made under newer
             // tokens of the previous generation. An owner of that generation is replaced soon.

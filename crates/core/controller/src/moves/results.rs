@@ -1,6 +1,6 @@
 //! Decides what a move has shown about its target (see `twinsite_model::state::move_result`).
 
-use super::receivers;
+use super::{receivers, spare};
 use crate::evidence::grade::Outside;
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
@@ -14,6 +14,16 @@ pub(super) fn passed(
     ip: &FloatingIpSpec,
     operation: &Operation,
 ) -> Option<Command> {
+    // A spare that returns to a restarted node has not been moved there again.
+    let stays = operation
+        .from
+        .as_ref()
+        .is_some_and(|from| from.node == operation.target);
+    let result = view.state.move_result(&ip.name, operation.target);
+    if ip.is_spare() && stays && result.is_some_and(|result| result.failure.is_none()) {
+        return None;
+    }
+
     // After a failed move, the route may never have left this target.
     let has_changed_route = operation.from.as_ref().is_some_and(|from| {
         from.node != operation.target && view.state.move_failure(&ip.name, from.node).is_none()
@@ -26,22 +36,28 @@ pub(super) fn passed(
 }
 
 /// Returns the record of a move whose verification has timed out with this `detail`. A move
-/// without an observer gets no record.
+/// without an observer gets no record. Neither does a rehearsal while the real address fails too.
 pub(super) fn failed(
     view: &View<'_>,
     ip: &FloatingIpSpec,
     operation: &Operation,
     detail: &str,
 ) -> Option<Command> {
+    let rehearsed = view.spec.rehearsed_by(ip);
+    if rehearsed.is_some_and(|rehearsed| !spare::is_confirmed(view, rehearsed)) {
+        return None;
+    }
+
+    let outside = Outside::of(view, ip);
     let missed_arrival = operation
         .step(Step::Observe)
         .filter(|step| matches!(step.finished, Some((_, StepResult::TimedOut))));
     let why = match missed_arrival {
-        Some(step) => &step.detail,
-        None if Outside::of(view, ip).has_observers() => detail,
+        Some(step) => step.detail.clone(),
+        None if outside.has_observers() => outside.outage().unwrap_or_else(|| detail.to_owned()),
         None => return None,
     };
-    record(view, ip, operation.target, None, Some(why.to_owned()))
+    record(view, ip, operation.target, None, Some(why))
 }
 
 /// Returns the record that corrects a failure, if the clients have reached the owner since.
@@ -52,7 +68,14 @@ pub(crate) fn late_arrival(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Comma
         return None;
     }
 
-    let has_arrived = Outside::of(view, ip).is_reached()
+    // A spare has no clients, and passes only with all its ports.
+    let outside = Outside::of(view, ip);
+    let is_reached = if ip.is_spare() {
+        outside.verifier().is_some()
+    } else {
+        outside.is_reached()
+    };
+    let has_arrived = is_reached
         && receivers::of(view, ip) == [owner].into()
         && matches!(service::of(view, ip), Service::Served(_));
     if !has_arrived {

@@ -84,7 +84,7 @@ fn waiting_owner(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
         .heard()
         .filter(|report| report.redis.endpoint_waits)?;
     let is_moving = view
-        .operation(&view.spec.floating_ips.first()?.name)
+        .operation(&view.spec.service_ips().next()?.name)
         .is_some();
 
     let is_waiting = is_unreached(view, primary.node) && !is_moving;

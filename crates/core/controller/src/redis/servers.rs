@@ -42,8 +42,8 @@ pub(super) fn awaits_slow_command(view: &View<'_>, primary: &RedisPrimary) -> bo
 pub(super) fn owner_contact<'v>(view: &View<'v>) -> Contact<&'v NodeReport> {
     let owner = view
         .spec
-        .floating_ips
-        .first()
+        .service_ips()
+        .next()
         .and_then(|ip| view.owner(&ip.name));
     owner.map_or(Contact::Silent, |owner| view.contact(owner.node))
 }
@@ -81,8 +81,8 @@ pub(super) fn awaits_hosts(view: &View<'_>) -> Option<BootTime> {
 pub(super) fn is_at_owner(view: &View<'_>, node: NodeId) -> bool {
     let owner = view
         .spec
-        .floating_ips
-        .first()
+        .service_ips()
+        .next()
         .and_then(|ip| view.owner(&ip.name));
     owner.is_some_and(|owner| view.site_of(owner.node) == view.site_of(node))
 }

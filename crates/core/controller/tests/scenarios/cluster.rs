@@ -73,6 +73,8 @@ pub(crate) struct Provider {
     /// Nodes that know the reason of a failed task.
     told_of_failure: BTreeSet<NodeId>,
     pub(crate) packets: PacketWay,
+    /// Time of the last change of the nodes' credentials.
+    pub(crate) credentials_at: Option<WallTime>,
     calls: ProviderCalls,
 }
 
@@ -132,6 +134,8 @@ pub(crate) struct Cluster {
     pub(crate) lets_go: bool,
     /// The provider, used if the address is routed.
     pub(crate) provider: Provider,
+    /// The provider's side of a spare address.
+    pub(crate) spare_provider: Provider,
     /// The servers of the managed Redis.
     pub(crate) redis: Servers,
     /// Partial failures, and the places from which the nodes probe.
@@ -189,6 +193,7 @@ impl Provider {
         }
 
         self.calls.report(node, entry, self.to, self.busy, view);
+        view.credentials_at = self.credentials_at;
         if self.last_read.is_some() {
             view.routing.clone_from(&self.last_read);
         }
@@ -243,6 +248,10 @@ impl Cluster {
             drains: true,
             lets_go: true,
             provider: Provider {
+                serves: true,
+                ..Provider::default()
+            },
+            spare_provider: Provider {
                 serves: true,
                 ..Provider::default()
             },
@@ -481,7 +490,15 @@ impl Cluster {
         }
 
         for (ip, entry) in &self.core.state.floating_ips {
-            let Some(owner) = &entry.owner else { continue };
+            let is_spare = self.core.state.is_spare(ip);
+            if entry.owner.is_none() && !is_spare {
+                continue;
+            }
+            let provider = if is_spare {
+                &mut self.spare_provider
+            } else {
+                &mut self.provider
+            };
             let why = || "it has no certificate for clients".to_owned();
             let seen = report.floating_ips.entry(ip.clone()).or_default();
             seen.unable = self.expired.contains(&node).then(why);
@@ -489,19 +506,24 @@ impl Cluster {
                 .floating_ip(ip)
                 .is_some_and(|ip| ip.provider.needs_calls())
             {
-                self.provider.observe(node, entry, seen);
+                provider.observe(node, entry, seen);
             }
 
+            let Some(owner) = &entry.owner else { continue };
+            // Without the route, the packets of a spare reach no node that answers.
+            let is_misrouted = is_spare && provider.to != Some(owner.node);
+            let packets = provider.packets;
             let is_unreachable = self.unreachable.contains(&owner.node)
                 || !self.acts(owner)
-                || self.provider.packets == PacketWay::Nowhere;
+                || is_misrouted
+                || packets == PacketWay::Nowhere;
             if owner.node == node {
                 seen.foreign_host = self.foreign_host;
                 seen.last_clients
                     .extend(self.client_port.map(|port| (port, Duration::ZERO)));
                 seen.held.take_if(|_| self.unable.contains(&node));
                 seen.drained.take_if(|_| !self.drains);
-            } else if let PacketWay::To(node) = self.provider.packets {
+            } else if let PacketWay::To(node) = packets {
                 let token = Token::new(1, 1);
                 seen.outside = Some(OutsideView::Answered { node, token });
             } else if self.outside && is_unreachable {

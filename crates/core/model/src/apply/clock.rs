@@ -162,6 +162,7 @@ impl State {
                 .for_each(|owner| change(&mut owner.since));
             for result in ip.move_results.values_mut() {
                 change(&mut result.at);
+                result.passed_at.iter_mut().for_each(change);
             }
         });
 

@@ -106,11 +106,7 @@ impl State {
             return Some(DrillBlock::Window(window.clone(), until));
         }
 
-        if let Some(running) = self
-            .floating_ips
-            .values()
-            .find_map(|ip| ip.operation.as_ref())
-        {
+        if let Some(running) = self.service_ips().find_map(|(_, ip)| ip.operation.as_ref()) {
             return Some(DrillBlock::Moving(running.id));
         }
         let paused = self.pause.as_ref().filter(|pause| pause.until > now)?;

@@ -15,6 +15,7 @@ impl State {
     /// `Format::SCALE` on, each configured address keeps its newest `HISTORY_PER_ADDRESS` moves.
     /// The limit then rises to the sum of these shares, if that sum is greater.
     pub(super) fn remember_operation(&mut self, operation: Operation) {
+        self.forget_old_rehearsal(&operation.ip);
         self.history.push_back(Arc::new(operation));
 
         let addresses = match &self.spec {
@@ -43,10 +44,10 @@ impl State {
         }
 
         while self.history.len() > HISTORY_MAX.max(HISTORY_PER_ADDRESS * addresses.len()) {
-            let is_spare =
+            let is_surplus =
                 |old: &Arc<Operation>| surplus.get(&old.ip).is_none_or(|count| *count > 0);
-            // The history exceeds the sum of all shares, so a spare move always exists.
-            let oldest = self.history.iter().position(is_spare).unwrap_or_default();
+            // The history exceeds the sum of all shares, so a surplus move always exists.
+            let oldest = self.history.iter().position(is_surplus).unwrap_or_default();
             if let Some(count) = self
                 .history
                 .remove(oldest)
@@ -54,6 +55,20 @@ impl State {
             {
                 *count -= 1;
             }
+        }
+    }
+
+    /// Makes room for another move of a spare within its share. Rehearsals are frequent, and would
+    /// otherwise displace the real moves.
+    fn forget_old_rehearsal(&mut self, ip: &FloatingIpName) {
+        let is_own = |made: &Arc<Operation>| made.ip == *ip;
+        let is_full =
+            self.history.iter().filter(|made| is_own(made)).count() >= HISTORY_PER_ADDRESS;
+        if self.is_spare(ip)
+            && is_full
+            && let Some(oldest) = self.history.iter().position(is_own)
+        {
+            self.history.remove(oldest);
         }
     }
 }

@@ -24,13 +24,30 @@ impl State {
             return (Effect::Unchanged, Vec::new());
         }
 
+        let former = self.move_result(ip, node);
+        let passed_at = match failure {
+            Some(_) => former.and_then(|former| former.passed_at),
+            None => Some(self.wall),
+        };
         let result = MoveResult {
             at: self.wall,
-            took: took.or_else(|| self.move_result(ip, node)?.took),
+            passed_at,
+            is_outdated: false,
+            took: took.or_else(|| former?.took),
             failure: failure.map(|why| why.chars().take(CAUSE_LENGTH_MAX).collect()),
         };
         // Applying a specification creates an entry for each of its addresses.
         self.floating_ips[ip].move_results.insert(node, result);
+        (Effect::Done, Vec::new())
+    }
+
+    pub(super) fn outdate_move_results(&mut self, spare: &FloatingIpName) -> (Effect, Vec<Event>) {
+        if !self.is_spare(spare) {
+            return (Effect::Unchanged, Vec::new());
+        }
+        for result in self.floating_ips[spare].move_results.values_mut() {
+            result.is_outdated = true;
+        }
         (Effect::Done, Vec::new())
     }
 
@@ -41,6 +58,7 @@ impl State {
     }
 
     /// Drops the results that say nothing about `spec`: those of another address, provider or host.
+    /// A spare repeats its rehearsals after any other change of its path.
     pub(super) fn forget_outdated_move_results(
         &mut self,
         former: &ClusterSpec,
@@ -52,6 +70,14 @@ impl State {
             Some((ip.address, ip.provider, server))
         };
         self.retain_move_results(|ip, node, _| route(former, ip, node) == route(spec, ip, node));
+
+        for spare in spec.floating_ips.iter().filter(|ip| ip.is_spare()) {
+            let has_changed =
+                |old| old != spare || !former.candidates(old).eq(spec.candidates(spare));
+            if former.floating_ip(&spare.name).is_some_and(has_changed) {
+                self.outdate_move_results(&spare.name);
+            }
+        }
     }
 
     /// Returns whether it has dropped a result.

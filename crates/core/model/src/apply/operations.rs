@@ -342,7 +342,10 @@ impl State {
             *failed = FailedOwners::default();
         }
 
-        let by_choice = matches!(reason, Reason::Reconfigured | Reason::Preference);
+        let by_choice = matches!(
+            reason,
+            Reason::Reconfigured | Reason::Preference | Reason::Rehearsal
+        );
         if proposal.is_by_controller() && !by_choice && (!served || reason == Reason::Unreachable) {
             failed.add(owner, now);
         }
@@ -393,10 +396,12 @@ impl State {
         // The target may have restarted during the drain or the fence.
         self.check_target(target, incarnation)?;
 
-        // `moves` counts the changes of owner of all addresses. The session store rejects a node
+        // `moves` counts the changes of owner of all but spares. The session store rejects a node
         // with an older count, because that node has missed a move. The token uses the address's
         // own count, `epoch`.
-        self.moves = Epoch(self.moves.0 + 1);
+        if !self.is_spare(ip) {
+            self.moves = Epoch(self.moves.0 + 1);
+        }
         let entry = self.floating_ip_mut(ip)?;
         entry.epoch = Epoch(entry.epoch.0 + 1);
         let token = Token {

@@ -200,6 +200,9 @@ pub(super) fn write(command: &Command) -> Wire {
             took_nanos: took.map(write_nanos),
             failure: failure.clone(),
         }),
+        Command::RequestRehearsal { spare } => Wire::RequestRehearsal(wire::RequestRehearsal {
+            spare: write_name(spare),
+        }),
         Command::ChooseWriter { route, upstream } => Wire::ChooseWriter(wire::ChooseWriter {
             route: write_name(route),
             upstream: write_name(upstream),
@@ -440,6 +443,9 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             node: NodeId(c.node),
             took: c.took_nanos.map(read_nanos),
             failure: c.failure,
+        },
+        Wire::RequestRehearsal(c) => Command::RequestRehearsal {
+            spare: read_name(c.spare, "spare")?,
         },
         Wire::ChooseWriter(c) => Command::ChooseWriter {
             route: read_name(c.route, "route")?,

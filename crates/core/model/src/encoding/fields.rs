@@ -140,6 +140,7 @@ choice!(
         Reconfigured,
         Unreachable,
         OperatorClose,
+        Rehearsal,
     ]
 );
 choice!(

@@ -72,6 +72,8 @@ pub(super) fn write_move_result(
         at_ms: result.at.0,
         took_nanos: result.took.map(write_nanos),
         failure: result.failure.clone(),
+        passed_at_ms: result.passed_at.map(|at| at.0),
+        outdated: result.is_outdated,
     }
 }
 
@@ -80,6 +82,8 @@ pub(super) fn read_move_result(stored: wire::SnapshotMoveResult) -> (NodeId, Mov
         at: WallTime(stored.at_ms),
         took: stored.took_nanos.map(read_nanos),
         failure: stored.failure,
+        passed_at: stored.passed_at_ms.map(WallTime),
+        is_outdated: stored.outdated,
     };
     (NodeId(stored.node), result)
 }

@@ -1,7 +1,10 @@
 //! Samples of the results of moves.
 
 use super::{spec, state_with_writer};
-use crate::{Command, Format, MoveResult, NodeId, State, WallTime};
+use crate::spec::Failback;
+use crate::{
+    Command, Format, Incarnation, MoveResult, NodeId, OperationKind, Reason, State, WallTime,
+};
 use std::time::Duration;
 
 const FAILURE: &str = "waited in vain for the provider to route the address to sbg-1";
@@ -14,18 +17,22 @@ pub(crate) fn state_with_move_results() -> State {
         at: WallTime(1_000),
         took: Some(Duration::from_secs(41)),
         failure: None,
+        passed_at: Some(WallTime(1_000)),
+        is_outdated: true,
     };
     let failed = MoveResult {
         at: WallTime(2_000),
         took: None,
         failure: Some(FAILURE.to_owned()),
+        passed_at: None,
+        is_outdated: false,
     };
     let ip = &spec().floating_ips[0].name;
     state.floating_ips[ip].move_results = [(NodeId(1), passed), (NodeId(3), failed)].into();
     state
 }
 
-pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 2] {
+pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 5] {
     let record = |took, failure| Command::RecordMoveResult {
         ip: spec().floating_ips[0].name.clone(),
         node: NodeId(3),
@@ -34,7 +41,37 @@ pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 2] {
     };
     let passed = record(Some(Duration::from_secs(41)), None);
     let failed = record(None, Some(FAILURE.to_owned()));
+
+    let mut with_spare = spec();
+    let mut spare = with_spare.floating_ips[0].clone();
+    spare.spare_of = Some(std::mem::replace(&mut spare.name, "spare".parse().unwrap()));
+    spare.address = "198.51.100.11".parse().unwrap();
+    spare.failback = Failback::default();
+    with_spare.floating_ips.push(spare.clone());
+    let begin = Command::BeginOperation {
+        ip: spare.name.clone(),
+        kind: OperationKind::Placement,
+        reason: Reason::Rehearsal,
+        evidence: vec!["the last rehearsal is a week old".to_owned()],
+        from: None,
+        target: NodeId(3),
+        target_incarnation: Incarnation(1),
+        overrides: Vec::new(),
+        detection: Duration::ZERO,
+    };
+
     [
+        (
+            "apply-spec-with-spare",
+            Command::ApplySpec {
+                spec: with_spare.into(),
+            },
+        ),
+        ("begin-rehearsal", begin),
+        (
+            "request-rehearsal",
+            Command::RequestRehearsal { spare: spare.name },
+        ),
         ("record-passed-move", passed),
         ("record-failed-move", failed),
     ]

@@ -12,7 +12,7 @@ impl ClusterSpec {
     /// Returns the floating IPs that join no other. Only they decide about sites, and only they
     /// carry media.
     pub fn first_entrances(&self) -> impl Iterator<Item = &FloatingIpSpec> + Clone {
-        self.floating_ips.iter().filter(|ip| ip.joins.is_none())
+        self.service_ips().filter(|ip| ip.joins.is_none())
     }
 
     /// Returns the other addresses of the same service.

@@ -82,16 +82,21 @@ pub struct FloatingIpSpec {
     /// An earlier floating IP to which this address is a second entrance. Both lead to the instances at that one's site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joins: Option<FloatingIpName>,
+    /// An earlier floating IP whose failover this address rehearses. Such a spare has no clients, and takes that one's provider, ports and sites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spare_of: Option<FloatingIpName>,
     /// For `fixed`: the node whose host has the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeName>,
-    /// The TCP ports of the HTTP routes and the TCP routes. Required, except with `joins`: a second entrance has the ports of the first.
+    /// The TCP ports of the HTTP routes and the TCP routes. Required, except with `joins` or `spare_of`, which take the ports of the address that they name.
     #[serde(default)]
     pub ports: Vec<u16>,
     /// The subset of `ports` that uses TLS.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tls_ports: Vec<u16>,
-    /// The mechanism that moves the address.
+    /// The mechanism that moves the address. Required, except with `spare_of`.
+    #[serde(default = "ProviderKind::unnamed")]
+    #[schemars(transform = without_default)]
     pub provider: ProviderKind,
     /// For a routed address: the block that contains it, which the provider moves as a whole. Default: the
     /// address moves alone.
@@ -178,4 +183,9 @@ impl FloatingIpSpec {
                 ProviderKind::HetznerRobot | ProviderKind::Exec
             )
     }
+}
+
+/// Hides a default that only stands for an omitted key.
+fn without_default(schema: &mut schemars::Schema) {
+    schema.remove("default");
 }

@@ -87,6 +87,7 @@ pub fn stored_from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
     check_preview(&parse_toml(text).map_err(SpecError::Syntax)?)?;
     parse_toml(text)
         .map(ClusterSpec::with_inherited_ports)
+        .map(ClusterSpec::with_complete_spares)
         .map_err(|mut diagnostic| {
             if diagnostic
                 .key
@@ -118,6 +119,7 @@ pub fn stored_from_json(text: &[u8]) -> Result<ClusterSpec, SpecError> {
     check_preview(&serde_json::from_slice(text).map_err(SpecError::syntax)?)?;
     serde_json::from_slice(text)
         .map(ClusterSpec::with_inherited_ports)
+        .map(ClusterSpec::with_complete_spares)
         .map_err(SpecError::syntax)
 }
 
@@ -133,6 +135,8 @@ struct Preview {
     version: u32,
     #[serde(default)]
     route: serde_json::Value,
+    #[serde(default)]
+    floating_ip: serde_json::Value,
 }
 
 fn check_length(bytes: usize) -> Result<(), SpecError> {
@@ -150,7 +154,9 @@ fn check_preview(preview: &Preview) -> Result<(), SpecError> {
             found: preview.version,
         });
     }
-    if let Some(finding) = sizes::too_many_regexes(&preview.route) {
+    if let Some(finding) = sizes::too_many_regexes(&preview.route)
+        .or_else(|| validate::missing_provider(&preview.floating_ip))
+    {
         return Err(SpecError::Invalid(vec![finding]));
     }
     Ok(())

@@ -16,6 +16,7 @@ mod redis;
 mod rewrites;
 mod routes;
 mod sites;
+mod spares;
 pub(crate) mod syntax;
 mod tcp_routes;
 mod timing;
@@ -27,6 +28,7 @@ pub use findings::{
     FLOATING_IPS_MAX, Finding, NODES, ROUTE_HOSTS_MAX, ROUTES_MAX, SITES, SPEC_BYTES_MAX,
     UPSTREAMS_MAX,
 };
+pub(super) use floating_ips::missing_provider;
 pub use probes::probe_path;
 pub use sites::unreachable_announcements;
 pub use syntax::host_and_port;
@@ -45,6 +47,7 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
     upstreams::check(spec, &mut findings);
     floating_ips::check(spec, &mut findings);
     entrances::check(spec, &mut findings);
+    spares::check(spec, &mut findings);
     certificates::check(spec, &mut findings);
     acme::check(spec, &mut findings);
     media::check(spec, &mut findings);

@@ -3,8 +3,9 @@
 //! No probe of a standby takes the way of a provider's route. Only a move tests that way, so its
 //! result outlives the history of moves.
 
-use super::State;
+use super::{FloatingIpState, State};
 use crate::ids::{FloatingIpName, NodeId};
+use crate::spec::FloatingIpSpec;
 use crate::time::WallTime;
 use std::time::Duration;
 
@@ -17,11 +18,27 @@ pub struct MoveResult {
     pub took: Option<Duration>,
     /// Why the clients did not arrive; `None` if they did.
     pub failure: Option<String>,
+    /// Time of the last result without a failure.
+    pub passed_at: Option<WallTime>,
+    /// For a spare: whether an operator or a change of the hosts calls for another rehearsal.
+    pub is_outdated: bool,
 }
 
 impl State {
     pub fn move_result(&self, ip: &FloatingIpName, node: NodeId) -> Option<&MoveResult> {
         self.floating_ips.get(ip)?.move_results.get(&node)
+    }
+
+    /// Whether the specification in force has this address as a spare.
+    pub fn is_spare(&self, ip: &FloatingIpName) -> bool {
+        let ip = self.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+        ip.is_some_and(FloatingIpSpec::is_spare)
+    }
+
+    /// Returns the records of all addresses but the spares. That includes removed addresses.
+    pub fn service_ips(&self) -> impl Iterator<Item = (&FloatingIpName, &FloatingIpState)> {
+        let ips = self.floating_ips.iter();
+        ips.filter(|(ip, _)| !self.is_spare(ip))
     }
 
     /// Returns why the last move of an address to a node has failed, if it has.

@@ -74,12 +74,31 @@ pub(crate) struct FloatingIpDraft {
     pub address: IpAddr,
     /// The address of a second entrance.
     pub second: Option<IpAddr>,
+    /// The address that rehearses the failover.
+    pub spare: Option<IpAddr>,
     /// Provider that moves the address.
     pub provider: ProviderKind,
     /// Network interface for the address.
     pub interface: Option<InterfaceName>,
     /// The routing provider's names for each site's hosts, in host order.
     pub servers: Vec<SiteValues<ServerName>>,
+}
+
+impl FloatingIpDraft {
+    fn write_spare(&self, text: &mut String) -> std::fmt::Result {
+        let Some(address) = self.spare else {
+            return Ok(());
+        };
+        write!(
+            text,
+            "\n\
+             # The cluster rehearses the failover with this address. Point no DNS record to it.\n\
+             [[floating_ip]]\n\
+             name = \"spare\"\n\
+             spare_of = \"public\"\n\
+             address = \"{address}\"\n"
+        )
+    }
 }
 
 /// Why the specification cannot be generated.
@@ -364,6 +383,7 @@ impl SpecDraft {
         self.service.write_upstreams(text, &self.instances)?;
         if let Some(floating) = &self.floating {
             self.write_floating(text, floating)?;
+            floating.write_spare(text)?;
         }
 
         if !self.https.is_empty() {
@@ -540,6 +560,7 @@ mod tests {
             announced: vec![group("gra=192.0.2.10"), group("sbg=198.51.100.10")],
             floating: Some(FloatingIpDraft {
                 second: None,
+                spare: None,
                 address: "203.0.113.10".parse().unwrap(),
                 provider: ProviderKind::Netlink,
                 interface: Some("eth0".parse().unwrap()),

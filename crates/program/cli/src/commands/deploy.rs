@@ -39,7 +39,7 @@ use clap::Args;
 use cluster::Cluster;
 use host::Host;
 use package::Package;
-use plan::{HostPlan, PlanOptions};
+use plan::{Activation, HostPlan, PlanOptions};
 use ssh::Connection;
 use std::path::PathBuf;
 use survey::Survey;
@@ -118,6 +118,7 @@ pub(super) fn run(arguments: &DeployArguments) -> Result<Exit, CliError> {
         output::escaped(&host.plan.describe(host.name()))?;
     }
     if arguments.plan {
+        deployment.warn_of_other_receivers(&hosts)?;
         output::line("nothing was changed (--plan)")?;
         return Ok(Exit::Done);
     }
@@ -142,6 +143,26 @@ struct Deployment<'a> {
 }
 
 impl<'a> Deployment<'a> {
+    /// Names each host whose restart would have to wait for a provider's route.
+    fn warn_of_other_receivers(&self, hosts: &[Host<'_>]) -> Result<(), CliError> {
+        // A cluster that does not run has no clients.
+        let Ok(now) = self.cluster.snapshot() else {
+            return Ok(());
+        };
+
+        let restarted = hosts
+            .iter()
+            .filter(|host| host.plan.activation > Activation::Reload);
+        for node in restarted.map(|host| &host.connection.node) {
+            if now.owned_by(node).is_empty()
+                && let Some(why) = now.clients_at(node)
+            {
+                output::line(&format!("{} cannot restart now: {why}", node.name))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Updates the folder, and compares every host with it. Changes no host.
     fn compare(&self) -> Result<Vec<Host<'a>>, CliError> {
         let state = self.cluster.update_folder()?;

@@ -7,6 +7,7 @@ pub(crate) mod explain;
 mod problem_text;
 pub(crate) mod quorum;
 pub(crate) mod rto;
+pub(crate) mod spare_text;
 pub(crate) mod status;
 pub(crate) mod top;
 #[cfg(test)]

@@ -6,6 +6,7 @@ pub(crate) mod moves;
 pub mod notify;
 pub(crate) mod redis;
 pub(crate) mod redis_arguments;
+pub(crate) mod rehearse;
 pub(crate) mod sessions;
 pub(crate) mod sessions_arguments;
 mod sessions_move;

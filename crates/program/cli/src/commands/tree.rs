@@ -23,6 +23,7 @@ use super::operate::automation::{BreakerCommand, PauseArguments};
 use super::operate::maintenance_arguments::{MembersCommand, UpstreamCommand};
 use super::operate::notify::NotifyCommand;
 use super::operate::redis_arguments::RedisSubcommand;
+use super::operate::rehearse::RehearseArguments;
 use super::operate::sessions_arguments::SessionsArguments;
 use super::render::RenderCommand;
 use super::shadow::ShadowArguments;
@@ -54,7 +55,7 @@ Control:       pause, resume, abort, breaker, sessions, redis
 Configure:     spec, certificate, notify, render, adapt, schema
 Hosts:         check, members, invite, join, credentials
 Disasters:     backup, recover, restore
-Rehearse:      drill, lab, shadow, simulate-provider, sim
+Rehearse:      rehearse, drill, lab, shadow, simulate-provider, sim
 Services:      node, reload, guardian, redis-endpoint
 This program:  help, completion, --version{after-help}";
 
@@ -193,6 +194,8 @@ requests to finish, and also works when the owner does not respond. For planned 
     Failover(MoveArguments),
     /// Abort a move before the address itself has moved
     Abort(AbortArguments),
+    /// Test the failover to every node with a spare address, which no client uses
+    Rehearse(RehearseArguments),
     /// Reset the breaker, which limits automatic failovers to prevent flapping
     #[command(subcommand)]
     Breaker(BreakerCommand),

@@ -58,7 +58,7 @@ impl HostProbes {
             .map(|node| (node.id, listen(node.peer, ProbeCriterion::Any)))
             .collect();
 
-        let addresses = spec.floating_ips.iter().filter_map(|ip| {
+        let addresses = spec.service_ips().filter_map(|ip| {
             let port = ip.ports.first()?;
             Some((
                 ip.name.clone(),

@@ -31,6 +31,10 @@ pub(crate) struct AddressSummary {
     pub availability: Option<Fact>,
     /// The target of the running move.
     pub moving: Option<String>,
+    /// The result of each candidate's rehearsal.
+    pub rehearsals: Vec<Fact>,
+    /// The address of its spare, and where that is.
+    pub spare: Option<String>,
 }
 
 pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSummary> {
@@ -45,6 +49,16 @@ pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSumma
         failover: failover(view, ip),
         joins: (!ip.joins.is_empty()).then(|| ip.joins.clone()),
         is_fixed: ip.fixed,
+        spare: ip
+            .spare
+            .as_ref()
+            .map(|spare| format!("{} {}", spare.address, spare.place())),
+        rehearsals: ip
+            .spare
+            .iter()
+            .flat_map(|spare| &spare.rehearsals)
+            .map(|it| rehearsal(it, now_ms))
+            .collect(),
         has_able_standby: view.has_able_standby(ip),
         availability: ip.availability.as_ref().map(availability),
         moving: ip
@@ -53,6 +67,17 @@ pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSumma
             .map(|operation| operation.target_name.clone()),
     };
     view.state.floating_ips.iter().map(summary).collect()
+}
+
+fn rehearsal(rehearsal: &v1::Rehearsal, now_ms: u64) -> Fact {
+    let severity = if !rehearsal.failure.is_empty() {
+        Severity::Warning
+    } else if rehearsal.passed_ms.is_some() {
+        Severity::Good
+    } else {
+        Severity::Unknown
+    };
+    severity.of(rehearsal.text(|at| duration(now_ms.saturating_sub(at))))
 }
 
 fn availability(availability: &v1::Availability) -> Fact {

@@ -154,6 +154,7 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
                 call_outcome_to_pb(end)
             })
             .into(),
+        credentials_at_ms: view.credentials_at.map(|at| at.0),
         stranger: view.foreign_host.map(|hardware| hardware.0.to_vec()),
         provider: view.provider.map(|provider| match provider {
             // An empty text means that the node can use the provider.
@@ -593,6 +594,7 @@ fn address(
                 ProviderView::Unable { why }
             }
         }),
+        credentials_at: message.credentials_at_ms.map(WallTime),
         foreign_host: message.stranger.map(hardware).transpose()?,
         media: message.media.map(media).transpose()?,
         unable: message.unable.as_deref().map(bounded),

@@ -110,6 +110,7 @@ impl Layout {
             sites: self.serving_sites().cloned().collect(),
             failback: twinsite_model::spec::Failback::Manual,
             probe_target: None,
+            spare_of: None,
             joins: None,
             node: None,
             on_quorum_unknown: None,

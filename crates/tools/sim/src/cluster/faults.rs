@@ -9,6 +9,7 @@ pub(crate) mod maintenance;
 pub(crate) mod minority;
 pub(crate) mod obstacles;
 mod partial_failures;
+pub(crate) mod rehearsals;
 pub(crate) mod stalled_callers;
 mod withdrawal;
 pub(crate) mod writers;

@@ -533,6 +533,7 @@ fn draw_provider_behaviour(random: &mut fastrand::Rng) -> ProviderBehaviour {
         } else {
             random.u64(20..=1_500)
         }),
+        task_min: Duration::ZERO,
         task_max: Duration::from_millis(if random.bool() {
             100
         } else {

@@ -1,8 +1,9 @@
 //! Executes one run.
 
 use super::faults::{
-    entrances, founding, layouts, maintenance, minority, stalled_callers, writers,
+    entrances, founding, layouts, maintenance, minority, rehearsals, stalled_callers, writers,
 };
+use super::plan::Plan;
 use super::report::{Run, SeedReport};
 use super::run_seed::SimulationRun;
 use super::seeded_bug::SeededBug;
@@ -12,6 +13,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use tokio::runtime::RngSeed;
 use tokio::task::unconstrained;
 use twinsite_model::DisabledRule;
+
+/// The ordinary run has a spare address if its seed leaves this remainder by four.
+const SPARE_SEED: u64 = 3;
 
 impl Run {
     /// Returns the default run of a seed.
@@ -71,6 +75,7 @@ impl Run {
             layouts::execute(self),
             writers::execute(self),
             minority::execute(self),
+            rehearsals::execute(self),
         ];
         for report in short.into_iter().chain(further.into_iter().flatten()) {
             // A seeded bug that has a short run can appear only there.
@@ -80,7 +85,12 @@ impl Run {
             counts.extend(report.counts);
         }
 
-        let mut report = self.inside(|| SimulationRun::begin(self).run());
+        let add_spare = |plan: &mut Plan| {
+            if self.mistake.is_none() && self.seed % 4 == SPARE_SEED {
+                plan.add_spare();
+            }
+        };
+        let mut report = self.inside(|| SimulationRun::begin_with(self, add_spare).run());
         for (what, times) in counts {
             *report.counts.entry(what).or_default() += times;
         }
@@ -128,7 +138,7 @@ mod tests {
     fn a_run_leaks_no_memory() {
         let run = Run::of(1);
         let left = run.inside(|| {
-            let incarnation = SimulationRun::begin(&run);
+            let incarnation = SimulationRun::begin_with(&run, |_| ());
             let left = incarnation.net.watch_memory();
             assert!(incarnation.run().violation.is_none());
             left

@@ -93,11 +93,7 @@ pub(super) struct SimulationRun {
 }
 
 impl SimulationRun {
-    pub(super) fn begin(run: &Run) -> Self {
-        Self::begin_with(run, |_| ())
-    }
-
-    /// Like [`Self::begin`], but `adjust` changes the plan that was drawn.
+    /// Begins a run. `adjust` changes the plan that was drawn.
     pub(super) fn begin_with(run: &Run, adjust: impl FnOnce(&mut Plan)) -> Self {
         let mistake = run.enabled_bug();
         let executor = Executor::new(run.seed);

@@ -5,7 +5,9 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use twinsite_controller::{ProviderDigest, ProviderView, RoutingView};
-use twinsite_model::{BootTime, FloatingIpName, ProviderCallId, ProviderCallOutcome, RequestLog};
+use twinsite_model::{
+    BootTime, FloatingIpName, ProviderCallId, ProviderCallOutcome, RequestLog, WallTime,
+};
 use twinsite_providers::RequestBudgets;
 
 /// The status of each address for which this node has credentials. Clones share it.
@@ -32,6 +34,8 @@ pub struct ProviderCallStatus {
     pub(super) call_error: Option<String>,
     /// Findings of the preflight check: reasons why the next call would fail.
     findings: Vec<String>,
+    /// Time of the last change of a secret file.
+    pub credentials_at: Option<WallTime>,
 }
 
 impl ProviderCallStatus {

@@ -31,7 +31,7 @@ pub(super) fn towards_standby(view: &View<'_>) -> Option<Transfer> {
     silent.into_iter().find_map(|standby| {
         let bridges = partial_partition::bridges_to(view, standby.id);
         let transfer = through_bridge(view, &bridges, standby)?;
-        let mut ips = view.spec.floating_ips.iter();
+        let mut ips = view.spec.service_ips();
         ips.any(|ip| view.spec.is_candidate(ip, standby.id) && is_stuck(ip))
             .then_some(transfer)
     })

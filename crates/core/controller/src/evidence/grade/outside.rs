@@ -575,6 +575,22 @@ impl<'a> Outside<'a> {
         !self.observers.is_empty() && self.reached_from(Probe::Large).is_none()
     }
 
+    /// Returns why the probes find that the owner serves no client, at one port or at all.
+    pub(crate) fn outage(&self) -> Option<String> {
+        let mut flaws = self.flaws(self.holder?.0).into_iter();
+        let flaw = flaws.find(|it| it.grade.is_impaired_or_dead() && it.impact.is_outage())?;
+        Some(match flaw.impact {
+            Impact::PortSilent(port) => format!("at port {port}, {}", flaw.why),
+            _ => flaw.why,
+        })
+    }
+
+    /// Whether an observer has found a port silent for this long.
+    pub(crate) fn is_silent_for(&self, time: Duration) -> bool {
+        let mut silences = self.observers.iter().filter_map(|it| it.silent_since);
+        silences.any(|since| self.view.now >= since + time)
+    }
+
     pub(crate) fn has_observers(&self) -> bool {
         !self.observers.is_empty()
     }
@@ -642,6 +658,11 @@ impl<'a> Outside<'a> {
 
     /// Whether a port was ever reached. In some networks the nodes cannot reach the public side.
     fn was_ever_reached(&self, port: u16) -> bool {
+        // A spare must work wherever the real address does.
+        if let Some(real) = self.view.spec.rehearsed_by(self.ip) {
+            return Outside::of(&self.view, real).was_ever_reached(port);
+        }
+
         // Every verification needs the first port, and that of an older node needs all.
         let is_verified = || {
             self.ip.probe_port() == Some(port)

@@ -86,7 +86,7 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
         .filter(|site| view.health(&site.name).unhealthy > 0 || of_tcp.contains(&&site.name));
     found.extend(sites.map(|site| Symptom::Unhealthy(site.name.clone())));
 
-    for ip in &view.spec.floating_ips {
+    for ip in view.spec.service_ips() {
         if let Some(failure) = failure(view, ip) {
             found.push(Symptom::Down(ip.name.clone(), failure));
         }

@@ -107,7 +107,19 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             format!("{ip} has not responded to external probes since its last move"),
             "See the line `outside` in `twinsite status`.",
         ),
-        Alarm::MoveFailed { ip, node, why } => (
+        Alarm::MoveFailed {
+            ip,
+            node,
+            why,
+            is_rehearsal: true,
+        } => (
+            format!(
+                "The rehearsal of a failover of {ip} to {} failed: {why}",
+                name(*node)
+            ),
+            "Repair the cause, and run `twinsite rehearse`.",
+        ),
+        Alarm::MoveFailed { ip, node, why, .. } => (
             format!("The last move of {ip} to {} failed: {why}", name(*node)),
             "Repair the cause. A verified move to that node then ends this warning, and so does \
              `twinsite breaker reset`.",

@@ -74,7 +74,7 @@ impl QuorumLoss {
     /// leader, this node infers the fate of each address from its own probes.
     pub fn text(&self, state: &State) -> QuorumLossText {
         let name = |node: NodeId| state.node_name(node);
-        let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
+        let ips = state.spec.iter().flat_map(|spec| spec.service_ips());
         let fates: Vec<_> = ips
             .clone()
             .map(|ip| (address(state, &ip.name), self.fate(state, ip)))

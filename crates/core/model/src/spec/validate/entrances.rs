@@ -3,11 +3,13 @@
 //! *Entrances* are addresses that lead to the same service. A *second* entrance names the *first*
 //! in its key `joins`. A client that cannot reach one entrance tries the other.
 
-use super::findings::{Findings, key};
+use super::findings::{Findings, Problem, key};
+use super::floating_ips::is_incomplete_spare;
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec};
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
-    for (index, ip) in spec.floating_ips.iter().enumerate() {
+    let ips = spec.floating_ips.iter().enumerate();
+    for (index, ip) in ips.filter(|(_, ip)| !is_incomplete_spare(ip)) {
         let key = |field| key("floating_ip", index, &ip.name, field);
         let problems = join_problem(spec, index, ip)
             .into_iter()
@@ -17,9 +19,6 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         }
     }
 }
-
-/// A key, its problem, and the remedy.
-type Problem = (&'static str, String, &'static str);
 
 /// Returns the first error in how the floating IP at `index` joins another, as field, problem and
 /// remedy. A second entrance that was written without ports has already inherited those of the
@@ -51,7 +50,13 @@ fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option
         ));
     };
 
-    if let Some(other) = &first.joins {
+    if first.is_spare() {
+        Some((
+            "joins",
+            format!("`{name}` is a spare"),
+            "name an address that has clients",
+        ))
+    } else if let Some(other) = &first.joins {
         Some((
             "joins",
             format!("`{name}` joins `{other}` itself"),

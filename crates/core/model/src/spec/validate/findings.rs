@@ -27,6 +27,9 @@ pub const ROUTES_MAX: usize = 1_000;
 /// How many host names a route may have.
 pub const ROUTE_HOSTS_MAX: usize = 100;
 
+/// A key, its problem, and the remedy.
+pub(super) type Problem = (&'static str, String, &'static str);
+
 /// An error (`check`) or a warning (`warnings`) about a specification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {

@@ -1,6 +1,6 @@
 //! Validates each `[[floating_ip]]`.
 
-use super::findings::{DAY, FLOATING_IPS_MAX, Findings, SECOND, key, unique, unusable};
+use super::findings::{DAY, FLOATING_IPS_MAX, Finding, Findings, SECOND, key, unique, unusable};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec, NodeSpec, OnQuorumUnknown, ProviderKind};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,9 +18,32 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         "write all its ports in one [[floating_ip]]: an address has one owner",
         findings,
     );
-    for (index, ip) in ips() {
+    for (index, ip) in ips().filter(|(_, ip)| !is_incomplete_spare(ip)) {
         check_ip(spec, index, ip, findings);
     }
+}
+
+/// Whether a spare names no address from which it could inherit. Only that error is reported.
+pub(super) fn is_incomplete_spare(ip: &FloatingIpSpec) -> bool {
+    ip.is_spare() && ip.provider == ProviderKind::unnamed()
+}
+
+/// Returns the error of the first unparsed `[[floating_ip]]` that lacks a provider and is no spare.
+pub(in crate::spec) fn missing_provider(tables: &serde_json::Value) -> Option<Finding> {
+    let is_incomplete = |table: &serde_json::Value| {
+        table.is_object() && table["provider"].is_null() && table["spare_of"].is_null()
+    };
+    let mut tables = tables.as_array()?.iter().enumerate();
+    let (index, table) = tables.find(|(_, table)| is_incomplete(table))?;
+    let name = twinsite_diagnostics::one_line(table["name"].as_str().unwrap_or_default());
+
+    let mut findings = Findings::default();
+    findings.add(
+        key("floating_ip", index, &name, "provider"),
+        "missing",
+        "write the mechanism that moves the address, such as `provider = \"netlink\"`",
+    );
+    findings.0.pop()
 }
 
 /// Reports the errors of one `[[floating_ip]]`: settings that do not suit its provider, and invalid
@@ -325,7 +348,9 @@ fn on_one_machine(nodes: &[&NodeSpec]) -> bool {
 /// Warns of an address that may get two owners, that no node can probe from outside, or that cannot
 /// fail over. Also warns of a gateway that forwarded media would bypass.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
-    for (index, ip) in spec.floating_ips.iter().enumerate() {
+    // A spare would only repeat the warnings of its address.
+    let ips = spec.floating_ips.iter().enumerate();
+    for (index, ip) in ips.filter(|(_, ip)| !ip.is_spare()) {
         let candidates: Vec<_> = spec.candidates(ip).collect();
         if ip.provider == ProviderKind::Loopback && !on_one_machine(&candidates) {
             findings.add(

@@ -91,6 +91,9 @@ pub struct InitArguments {
     /// preferably the IPv6 address of the second site's first host
     #[arg(long, value_name = "IP", requires = "floating_ip")]
     pub second_address: Option<IpAddr>,
+    /// Another floating IP without clients, with which the cluster rehearses the failover
+    #[arg(long, value_name = "IP", requires = "floating_ip")]
+    pub spare_address: Option<IpAddr>,
     /// How the floating IP moves: `netlink` adds the address to an interface, as keepalived does;
     /// the other methods ask a hosting provider to route the address
     #[arg(long, value_enum, default_value_t = ProviderArgument::Netlink, requires = "floating_ip")]
@@ -147,7 +150,7 @@ pub struct InitArguments {
     #[arg(
         long,
         value_name = "FILE",
-        conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service", "second_address", "turn"]
+        conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service", "second_address", "spare_address", "turn"]
     )]
     pub spec: Option<PathBuf>,
     /// Your name in the first admin certificate; the cluster records it with your actions
@@ -358,6 +361,7 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
     let floating = arguments.floating_ip.map(|address| FloatingIpDraft {
         address,
         second: arguments.second_address,
+        spare: arguments.spare_address,
         provider: match arguments.provider {
             ProviderArgument::Netlink => ProviderKind::Netlink,
             ProviderArgument::Ovh => ProviderKind::Ovh,

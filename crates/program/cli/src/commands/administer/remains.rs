@@ -14,6 +14,8 @@ pub(super) struct NodeRemains {
     pub(super) owned: Vec<String>,
     /// Its fixed entrances.
     pub(super) fixed: Vec<String>,
+    /// The addresses of other owners whose clients may still arrive at it.
+    receiving: Vec<String>,
     /// The connections that it carries from before a move or a reload; `None` if it does not
     /// report.
     pub(super) carried: Option<u32>,
@@ -44,10 +46,16 @@ impl NodeRemains {
             .flat_map(|health| &health.members)
             .find(|it| it.id == node.0);
 
+        let reaching = response.health.iter();
+        let reaching = reaching.flat_map(|health| health.addresses_reaching(node.0));
+        let receiving =
+            reaching.filter(|name| owned.iter().chain(&fixed).all(|ip| ip.name != *name));
+
         let format = Format(response.state.as_ref().map_or(0, |state| state.format));
         let kind = spec.node(node).map(|node| node.kind);
         Self {
             name: name.to_owned(),
+            receiving: receiving.map(str::to_owned).collect(),
             owned: owned.iter().map(|ip| ip.name.clone()).collect(),
             fixed: fixed.iter().map(|ip| ip.name.clone()).collect(),
             carried: if kind.is_some_and(NodeKind::may_own) {
@@ -68,6 +76,11 @@ impl NodeRemains {
         let owned = self.owned.iter().map(|ip| {
             format!("{name} owned {ip}: the address fails over, and its clients reconnect")
         });
+        let owned = owned.chain(self.receiving.iter().map(|ip| {
+            format!(
+                "the clients of {ip} may still arrive at {name}: they fail until the route changes"
+            )
+        }));
         let fixed = self.fixed.iter().map(|ip| {
             format!(
                 "the entrance {ip} is down: run `twinsite members replace {name}`, or remove the \

@@ -244,8 +244,12 @@ pub(super) async fn owners(
     let addresses = states
         .filter_map(|it| it.state)
         .flat_map(|state| state.floating_ips);
-    addresses
-        .filter_map(|ip| Some((ip.name, NodeId(ip.owner?.node))))
+    let owners = addresses.flat_map(|ip| {
+        let spare = ip.spare.map(|spare| (spare.name, spare.owner));
+        spare.into_iter().chain([(ip.name, ip.owner)])
+    });
+    owners
+        .filter_map(|(name, owner)| Some((name, NodeId(owner?.node))))
         .collect()
 }
 

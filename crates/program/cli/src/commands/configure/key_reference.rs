@@ -281,7 +281,7 @@ mod tests {
             "| `retry_percent` | `20` |",
             "| `eject_for` | `\"5s\"` |",
             "| `lease` | wan: `\"3s\"`, region: `\"850ms\"`, lan: `\"300ms\"` |",
-            "| `provider` | required |",
+            "| `address` | required |",
             "`\"ip_hash\"`: ",
         ] {
             assert!(page.contains(expected), "{expected}");

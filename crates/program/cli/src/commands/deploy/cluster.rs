@@ -321,3 +321,37 @@ pub(super) fn require_members(
         folder.spec_file().display()
     ))))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_owner_is_held_back_while_a_provider_routes_clients_there() {
+        let example = include_str!("../../../../../../deploy/example/cluster.toml");
+        let spec = twinsite_model::spec::from_toml(example).unwrap();
+        let [former, other, ..] = &spec.nodes[..] else {
+            panic!("the example has several nodes");
+        };
+
+        let mut now = Snapshot {
+            state: v1::State::default(),
+            health: v1::ClusterHealth::default(),
+        };
+        now.state.floating_ips.push(v1::FloatingIpState {
+            name: "public".to_owned(),
+            ..Default::default()
+        });
+        now.health.truths.push(v1::FloatingIpTruth {
+            floating_ip: "public".to_owned(),
+            receivers: vec![former.id.0],
+            ..Default::default()
+        });
+        assert!(now.clients_at(former).is_some());
+        assert_eq!(now.clients_at(other), None);
+
+        // A fixed entrance can go nowhere else.
+        now.state.floating_ips[0].fixed = true;
+        assert_eq!(now.clients_at(former), None);
+    }
+}

@@ -3,6 +3,7 @@
 
 use super::problem_text;
 use super::quorum::{NodeSurvey, ask};
+use super::spare_text;
 use super::upstream_text::{announcement, upstream_json, upstreams_text};
 use crate::commands::administer::certificates::expiry_warnings;
 use crate::commands::arguments::StatusArguments;
@@ -244,6 +245,7 @@ impl<'a> StatusScreen<'a> {
             })).collect::<Vec<_>>(),
             "segment_only": truth.segment_only,
             "untested": truth.untested,
+            "spare": ip.spare.as_ref().map(|it| spare_text::json(it, &truth.rehearsal_obstacle)),
             "provider": truth.provider.iter().map(provider_json).collect::<Vec<_>>(),
             "unable": truth.unable.iter().map(|unable| json!({
                 "node": unable.node_name,
@@ -493,6 +495,10 @@ impl<'a> StatusScreen<'a> {
 
         for untested in &truth.untested {
             text.push_str(&format!("  untested   {untested}\n"));
+        }
+
+        if let Some(spare) = &ip.spare {
+            text.push_str(&spare_text::lines(spare, &truth.rehearsal_obstacle));
         }
 
         if let Some(pending) = self.view.pending(&ip.name) {

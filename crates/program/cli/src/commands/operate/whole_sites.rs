@@ -92,8 +92,7 @@ impl Steps<'_> {
     async fn empty(&mut self, to: &SiteName) -> Result<(), CliError> {
         let spec = self.spec;
         let (moving, closing): (Vec<_>, Vec<_>) = spec
-            .floating_ips
-            .iter()
+            .service_ips()
             .partition(|ip| spec.owner_sites(ip).contains(&to));
         if let Some(ip) = closing.iter().find(|ip| !spec.may_close(ip)) {
             return Err(CliError::Refused(format!(
@@ -211,7 +210,7 @@ impl Steps<'_> {
         let spec = self.spec;
         let upstreams = state(&self.client).await?.upstreams;
 
-        for ip in &spec.floating_ips {
+        for ip in spec.service_ips() {
             if let Some(why) = self.obstacle(ip).await? {
                 return Err(CliError::Refused(format!(
                     "{} cannot serve: {why}; nothing was changed. Repair that first",
@@ -235,11 +234,11 @@ impl Steps<'_> {
             )?;
         }
 
-        for ip in &spec.floating_ips {
+        for ip in spec.service_ips() {
             self.open(ip).await?;
         }
 
-        for ip in &spec.floating_ips {
+        for ip in spec.service_ips() {
             if let Some(preferred) = spec.owner_sites(ip).first() {
                 self.move_to(ip, preferred).await?;
             }

@@ -160,8 +160,7 @@ fn roles(shared: &NodeShared, is_starting: bool) -> Roles {
     };
 
     let ips = spec
-        .floating_ips
-        .iter()
+        .service_ips()
         .filter(|ip| spec.is_candidate(ip, node.me));
     let roles = ips.filter_map(|ip| {
         let owner = state.owner(&ip.name);

@@ -14,7 +14,9 @@ use tokio::time::{Instant, sleep, timeout};
 use twinsite_cluster_tasks::{ProviderStatusMap, record_task_progress};
 use twinsite_floating_ip::ProviderFuture;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
-use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, ProviderCall, ProviderCallId};
+use twinsite_model::{
+    BootTime, ClusterSpec, FloatingIpName, ProviderCall, ProviderCallId, WallTime,
+};
 use twinsite_providers::{NodeServer, RouteTargets, RoutedApi, RoutedError, Routing};
 
 /// Interval for repeating a preflight check that has failed.
@@ -38,6 +40,7 @@ pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> RouteTargets {
         ip: ip.name.clone(),
         address: ip.address,
         block: ip.block,
+        is_spare: ip.is_spare(),
         servers: servers.collect(),
     }
 }
@@ -156,6 +159,12 @@ async fn check_periodically(
             continue;
         };
 
+        // The rehearsals check a spare, and need all of its share of the rate limit.
+        if provider_api.is_for_spare() {
+            record_task_progress();
+            continue;
+        }
+
         // Changed credentials are checked at once, so that a repair shows soon.
         let credentials_modified = api.credentials_modified();
         if Instant::now() < due && credentials_modified == modified_at_last_check {
@@ -222,6 +231,11 @@ impl SwappableRoutedApi {
         }
     }
 
+    fn is_for_spare(&self) -> bool {
+        let binding = self.binding.lock();
+        binding.to.as_ref().is_some_and(|(_, to)| to.is_spare)
+    }
+
     fn api(&self) -> Option<Arc<dyn RoutedApi>> {
         self.binding.lock().api.clone()
     }
@@ -259,6 +273,10 @@ impl RoutedApi for SwappableRoutedApi {
                 .follow_move(after)
                 .await
         })
+    }
+
+    fn credentials_modified(&self) -> Option<WallTime> {
+        self.api()?.credentials_modified()
     }
 
     fn task_failure(&self) -> Option<String> {

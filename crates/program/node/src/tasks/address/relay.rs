@@ -81,7 +81,7 @@ pub fn relayed_addresses(loaded: &HostConfig) -> impl Iterator<Item = IpAddr> {
         &loaded.spec.floating_ips
     };
     ips.iter()
-        .filter(|ip| can_keep(ip) && may_hold(loaded, ip))
+        .filter(|ip| !ip.is_spare() && can_keep(ip) && may_hold(loaded, ip))
         .map(|ip| ip.address)
 }
 
@@ -272,8 +272,7 @@ impl HostRelay {
     fn hold_handshakes(&self) {
         let spec = self.spec.load();
         let routed = spec
-            .floating_ips
-            .iter()
+            .service_ips()
             .filter(|ip| ip.provider.is_routed() && can_keep(ip));
         let own = routed.filter(|ip| spec.candidates(ip).any(|node| node.id == self.me));
         let ports: Vec<_> = own

@@ -355,6 +355,9 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
         | OperatorRefusal::RemovalEndsQuorum { .. }
         | OperatorRefusal::WithdrawalEndsQuorum(_)
         | OperatorRefusal::Fixed(_)
+        | OperatorRefusal::Spare(_)
+        | OperatorRefusal::NoSpare(_)
+        | OperatorRefusal::CannotRehearse(_)
         | OperatorRefusal::NotRecovered
         | OperatorRefusal::AttestedNodeHeard(_) => ErrorReason::Refused,
     }

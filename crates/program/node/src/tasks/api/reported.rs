@@ -206,8 +206,10 @@ pub(super) fn truths(
 
         let receivers = summary.and_then(|summary| summary.receivers.get(ip));
         let untested = summary.and_then(|summary| summary.untested.get(ip));
+        let obstacle = summary.and_then(|summary| summary.rehearsal_obstacles.get(ip));
 
         v1::FloatingIpTruth {
+            rehearsal_obstacle: obstacle.cloned().unwrap_or_default(),
             receivers: receivers.into_iter().flatten().map(|node| node.0).collect(),
             untested: untested.cloned().unwrap_or_default(),
             floating_ip: ip.to_string(),

@@ -9,7 +9,7 @@ use twinsite_cluster_tasks::timing;
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::RedisRole;
 use twinsite_model::spec::NodeKind;
-use twinsite_model::{State, Verdict};
+use twinsite_model::{MoveResult, State, Verdict, WallTime};
 use twinsite_proxy::{Descriptors, MetricsPage};
 use twinsite_rooms::StoreStatus;
 
@@ -17,6 +17,7 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
     let state = shared.node.raft.state();
     write_node(page, shared, &state, headline);
     write_floating_ips(page, shared, &state);
+    write_rehearsals(page, &state);
     write_upstreams(page, shared, &state);
     write_certificates(page, &state);
     write_redis(page, shared, &state);
@@ -92,6 +93,10 @@ fn write_node(
 fn write_floating_ips(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
     page.begin("twinsite_floating_ip_answers", "gauge");
     for (ip, ip_driver) in shared.node.ip_driver.lock().iter() {
+        // An unanswered spare is no outage, and must raise no alert.
+        if state.is_spare(ip) {
+            continue;
+        }
         let answers = ip_driver.observe().attached.is_some();
         page.line(
             "twinsite_floating_ip_answers",
@@ -101,7 +106,7 @@ fn write_floating_ips(page: &mut MetricsPage, shared: &NodeShared, state: &State
     }
 
     page.begin("twinsite_floating_ip_owner", "gauge");
-    for (ip, owned) in &state.floating_ips {
+    for (ip, owned) in state.service_ips() {
         let owner = owned
             .owner
             .as_ref()
@@ -114,8 +119,39 @@ fn write_floating_ips(page: &mut MetricsPage, shared: &NodeShared, state: &State
     }
 
     page.begin("twinsite_floating_ip_epoch", "gauge");
-    for (ip, owned) in &state.floating_ips {
+    for (ip, owned) in state.service_ips() {
         page.line("twinsite_floating_ip_epoch", &[("ip", ip)], owned.epoch.0);
+    }
+}
+
+/// Adds the rehearsals of each address with a spare. A node that has never passed has the time 0.
+fn write_rehearsals(page: &mut MetricsPage, state: &State) {
+    type Reading = fn(Option<&MoveResult>) -> Option<f64>;
+    let gauges: [(_, Reading); 3] = [
+        ("twinsite_rehearsal_passed_seconds", |result| {
+            let passed_at = result.and_then(|it| it.passed_at).unwrap_or_default();
+            Some(passed_at.since(WallTime::default()).as_secs_f64())
+        }),
+        ("twinsite_rehearsal_duration_seconds", |result| {
+            Some(result?.took?.as_secs_f64())
+        }),
+        ("twinsite_rehearsal_failed", |result| {
+            Some(result?.failure.is_some().into())
+        }),
+    ];
+    let Some(spec) = &state.spec else { return };
+
+    for (name, read) in gauges {
+        page.begin(name, "gauge");
+        for spare in &spec.floating_ips {
+            let Some(ip) = &spare.spare_of else { continue };
+            for node in spec.candidates(spare) {
+                if let Some(value) = read(state.move_result(&spare.name, node.id)) {
+                    let labels: [(_, &dyn Display); 2] = [("ip", ip), ("node", &node.name)];
+                    page.line(name, &labels, value);
+                }
+            }
+        }
     }
 }
 

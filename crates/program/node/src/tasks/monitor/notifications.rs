@@ -449,6 +449,11 @@ impl Notifier {
                     return;
                 };
 
+                // Only a failed rehearsal needs an operator, and it raises an alarm.
+                if state.is_spare(&ended.ip) {
+                    return;
+                }
+
                 if *outcome == Outcome::Verified
                     && let Some(former) = &ended.from
                 {

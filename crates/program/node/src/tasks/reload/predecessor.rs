@@ -297,8 +297,7 @@ impl Predecessor {
 fn close_calls_without_media(host: &HostRelay, state: &State, me: NodeId) {
     let Some(spec) = &state.spec else { return };
     let owned = spec
-        .floating_ips
-        .iter()
+        .service_ips()
         .filter(|ip| state.owner(&ip.name).is_some_and(|owner| owner.node == me));
 
     for ip in owned.filter(|ip| !ip.provider.is_routed()) {

@@ -307,7 +307,7 @@ impl RoomReconnector {
         for ip in state
             .spec
             .iter()
-            .flat_map(|spec| &spec.floating_ips)
+            .flat_map(|spec| spec.service_ips())
             .filter(is_moving)
         {
             self.moving

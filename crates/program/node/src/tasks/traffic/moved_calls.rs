@@ -30,7 +30,7 @@ impl MovedCalls {
             .spec
             .iter()
             .filter(|spec| spec.media.forward)
-            .flat_map(|spec| &spec.floating_ips)
+            .flat_map(|spec| spec.service_ips())
         {
             let Some(node) = state.owner(&ip.name).map(|owner| owner.node) else {
                 continue;

@@ -39,7 +39,7 @@ impl SimulationRun {
 
         let spec = Arc::clone(&self.plan.spec);
         let mut in_back_off = 0;
-        for ip in &spec.floating_ips {
+        for ip in spec.service_ips() {
             let answering = self.addresses.answers(&ip.name).map(|(node, _)| node);
             let routing = self.provider.routing(&ip.name);
             let reached =

@@ -58,6 +58,7 @@ impl SimulationRun {
             .or_else(|| {
                 self.addresses
                     .all()
+                    .filter(|ip| !state.is_spare(ip))
                     .find_map(|ip| self.address_problem(ip, &state))
             })
             .or_else(|| self.misannounced(&state))

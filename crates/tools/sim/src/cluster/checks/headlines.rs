@@ -93,7 +93,7 @@ impl SimulationRun {
     pub(crate) fn check_headline(&mut self) {
         let now = Executor::now();
         let spec = Arc::clone(&self.plan.spec);
-        for ip in &spec.floating_ips {
+        for ip in spec.service_ips() {
             // The checker of ownership does not see a machine that was paused with its clock.
             let is_hidden = self
                 .nodes

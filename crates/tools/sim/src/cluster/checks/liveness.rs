@@ -180,7 +180,7 @@ impl LivenessChecker {
     /// Creates a checker for all addresses of a run.
     pub(crate) fn of(plan: &Plan) -> Self {
         let spec = &plan.spec;
-        let addresses = spec.floating_ips.iter().map(|ip| {
+        let addresses = spec.service_ips().map(|ip| {
             let owners: Vec<_> = spec.candidates(ip).map(|node| node.id).collect();
             let places = spec
                 .nodes

@@ -77,8 +77,7 @@ impl SimulationRun {
         let spec = Arc::clone(&self.plan.spec);
         let began = Executor::now();
         let owners: Vec<_> = spec
-            .floating_ips
-            .iter()
+            .service_ips()
             .map(|ip| self.reached_node(&ip.name))
             .collect();
         let other = self.random.usize(..self.nodes.len() - 1);
@@ -90,7 +89,7 @@ impl SimulationRun {
         self.count(which.name(), 1);
         self.inject_partial_failure(node, which);
 
-        let ips = spec.floating_ips.iter().zip(owners);
+        let ips = spec.service_ips().zip(owners);
         let hit: Vec<_> = ips
             .map(|(ip, owner)| {
                 (
@@ -258,8 +257,7 @@ impl SimulationRun {
         let is_unserved = self
             .plan
             .spec
-            .floating_ips
-            .iter()
+            .service_ips()
             .any(|ip| !self.is_served(&ip.name));
         if is_unserved && !alarms.iter().any(Alarm::is_critical) {
             self.oracle.report(

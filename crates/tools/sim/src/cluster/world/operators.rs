@@ -103,7 +103,10 @@ impl SimulationRun {
         let ips = &self.plan.spec.floating_ips;
         let ip = ips[self.random.usize(..ips.len())].name.clone();
 
+        let is_spare = self.plan.spec.service_ips().all(|it| it.name != ip);
+
         let action = match self.random.u32(..10) {
+            0..6 if is_spare => OperatorAction::Rehearse(ip),
             0..6 => {
                 let kind = if self.random.u32(..3) > 0 {
                     MoveKind::Switchover

@@ -25,6 +25,7 @@ pub(crate) struct ProviderBehaviour {
     pub(crate) way_max: Duration,
     /// Maximum time to connect. A call that is abandoned while connecting has no effect.
     pub(crate) connect_max: Duration,
+    pub(crate) task_min: Duration,
     pub(crate) task_max: Duration,
     /// Probability that a response is lost.
     pub(crate) lost: u32,
@@ -45,6 +46,7 @@ impl ProviderBehaviour {
     pub(crate) const CALM: Self = Self {
         way_max: Duration::from_millis(20),
         connect_max: Duration::from_millis(20),
+        task_min: Duration::ZERO,
         task_max: Duration::from_millis(100),
         lost: 0,
         refused: 0,
@@ -320,6 +322,7 @@ impl SimProvider {
                 behaviour.task_max
             }),
         );
+        let works = works.max(nanos(behaviour.task_min));
         let works = next_task.take().map_or(works, nanos);
         let again = random.u64(..=nanos(2 * behaviour.task_max));
         let provider = self.clone();

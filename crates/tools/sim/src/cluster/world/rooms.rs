@@ -269,7 +269,7 @@ impl SimClients {
             return;
         }
 
-        let ip = self.random.usize(..spec.floating_ips.len());
+        let ip = self.random.usize(..spec.service_ips().count());
         let room = self.some_room();
         let visit = Visit {
             me: self.me,

@@ -226,6 +226,7 @@ mod tests {
             served_entrances: Vec::new(),
             receivers: [].into(),
             untested: [].into(),
+            rehearsal_obstacles: [].into(),
         }
     }
 

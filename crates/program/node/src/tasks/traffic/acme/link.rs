@@ -84,7 +84,7 @@ impl NodeLink {
             let open = state
                 .spec
                 .iter()
-                .flat_map(|spec| &spec.floating_ips)
+                .flat_map(|spec| spec.service_ips())
                 .filter(|ip| state.closure(&ip.name).is_none());
             let (ready, waiting): (Vec<_>, Vec<_>) = open.partition(is_ready);
             // The other responding nodes must have the challenges too, because the authority may
