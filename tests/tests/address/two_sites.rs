@@ -99,7 +99,9 @@ impl TwoSites {
                 && status["headline"]["severity"] == "good"
         });
         if self.lab.owner() != "gra-1" {
-            self.lab.ask(&["switchover", "--to", "gra"]).assert_success();
+            self.lab
+                .ask(&["switchover", "--to", "gra"])
+                .assert_success();
         }
         Client::start(&self.lab, SocketAddr::new(ip.address, ip.ports[0]))
     }

@@ -1729,7 +1729,7 @@ pub struct FloatingIpTruth {
     /// What a failover needs and nothing has tested, in one line each.
     #[prost(string, repeated, tag = "11")]
     pub untested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Why its spare can begin no rehearsal now; empty if nothing prevents one.
+    /// What the rehearsals of its spare wait for; empty if they wait for nothing.
     #[prost(string, tag = "12")]
     pub rehearsal_obstacle: ::prost::alloc::string::String,
 }
@@ -2024,7 +2024,7 @@ pub struct Candidate {
     /// How well the node serves the address, or would: `good`, `unknown`, `impaired` or `dead`. Only the leader knows it.
     #[prost(string, tag = "5")]
     pub grade: ::prost::alloc::string::String,
-    /// The cause of a grade other than `good`.
+    /// The cause of the grade, or the failure of the last move or rehearsal to the node.
     #[prost(string, tag = "6")]
     pub grade_cause: ::prost::alloc::string::String,
     /// Time for which this leader has seen that grade.

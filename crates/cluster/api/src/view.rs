@@ -333,9 +333,15 @@ impl v1::Outage {
 impl v1::Spare {
     /// Returns where the spare is, as the end of a sentence.
     pub fn place(&self) -> String {
+        let has_passed = |owner: &v1::Owner| {
+            let mut own = self.rehearsals.iter().filter(|it| it.node == owner.node);
+            own.any(|it| it.passed_ms.is_some() && it.failure.is_empty())
+        };
+
         match (&self.operation, &self.owner) {
             (Some(operation), _) => format!("is moving to {}", operation.target_name),
-            (None, Some(owner)) => format!("rests at {}", owner.node_name),
+            (None, Some(owner)) if has_passed(owner) => format!("rests at {}", owner.node_name),
+            (None, Some(owner)) => format!("is assigned to {}", owner.node_name),
             (None, None) => "is at no node".to_owned(),
         }
     }
@@ -347,7 +353,12 @@ impl v1::Rehearsal {
         let node = &self.node_name;
         let has_failed = !self.failure.is_empty();
         let took = self.took_ms.map_or_else(String::new, |ms| {
-            format!(", and the move took {}", duration(ms))
+            let time = if ms < 10_000 {
+                duration(ms)
+            } else {
+                format!("{} s", ms / 1_000)
+            };
+            format!(", and the move took {time}")
         });
 
         match self.passed_ms {
@@ -452,10 +463,10 @@ pub fn carrying(count: u32) -> String {
 
 /// Describes the basis of a prediction: the configured timings, or past moves.
 pub fn prediction_basis(moves: u32) -> String {
-    if moves == 0 {
-        "by the timings".to_owned()
-    } else {
-        format!("based on {moves} moves")
+    match moves {
+        0 => "by the timings".to_owned(),
+        1 => "based on 1 move".to_owned(),
+        _ => format!("based on {moves} moves"),
     }
 }
 

@@ -66,7 +66,7 @@ pub fn state_to_pb(state: &State) -> v1::State {
         history: state
             .history
             .iter()
-            .filter(|operation| !state.is_spare(&operation.ip))
+            .filter(|operation| !state.is_move_of_spare(operation))
             .map(|operation| operation_to_pb(state, operation))
             .collect(),
         outages: shown_outages(state),

@@ -20,8 +20,9 @@ use twinsite_membership::{MemberConnector, MembershipCheck};
 
 /// Timeout for establishing a TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval and timeout of the keep-alive pings.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout of a keep-alive ping. It covers two retransmissions to a distant peer.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reason why key material is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -132,8 +133,8 @@ impl PeerTls {
         let endpoint =
             MemberConnector::endpoint(address).map_err(|error| TlsError::Own(error.to_string()))?;
         let endpoint = endpoint
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE);
+            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
         let dial = move || connect_with_small_segments(address, CONNECT_TIMEOUT);
         Ok(self.connector(expected, b"h2")?.channel(&endpoint, dial))
     }

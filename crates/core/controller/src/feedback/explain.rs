@@ -11,6 +11,7 @@ use crate::evidence::site_health;
 use crate::evidence::view::View;
 use crate::evidence::voters::{VoterCount, VoterFault};
 use crate::moves::placement::{self, BlockedMove, PlacementDecision, Preference};
+use crate::moves::results;
 use crate::moves::rules::{self, MoveUrgency};
 use crate::moves::{difference, journal, provider_calls};
 use crate::redis;
@@ -22,14 +23,16 @@ use twinsite_model::{
     DisabledRule, FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason,
 };
 
-/// Explains one address. Returns `None` for an unknown address, and for a spare.
+/// Explains one address, or that of a spare. Returns `None` for an unknown address.
 pub(crate) fn explain(
     view: &View<'_>,
     me: NodeId,
     leads: bool,
     name: &FloatingIpName,
 ) -> Option<Explanation> {
-    let ip = view.ip(name).filter(|ip| !ip.is_spare())?;
+    let named = view.ip(name)?;
+    let ip = view.spec.rehearsed_by(named).unwrap_or(named);
+    let name = &ip.name;
     let moving = moving(view, ip);
     let knows_voters = leads && view.awaits_first_reports(view.voters()).is_none();
     let tolerated = || VoterCount::of(view, me).tolerated_failures();
@@ -293,8 +296,14 @@ fn possible_failover(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec, target: N
     let delays = prediction::QuorumDelays::of(view, &survivors, leader, target);
 
     let failover_stats = FailoverStats::of(view.state);
-    let after_crash = prediction::after_release(view, ip, &failover_stats, MoveTrigger::Released);
-    let after_silence = prediction::after_silence(view, ip, &failover_stats);
+    let after_crash = prediction::after_release(
+        view,
+        ip,
+        Some(target),
+        &failover_stats,
+        MoveTrigger::Released,
+    );
+    let after_silence = prediction::after_silence(view, ip, Some(target), &failover_stats);
     Forecast::Possible {
         target,
         after_crash: delays.apply(after_crash, Duration::ZERO),
@@ -384,6 +393,9 @@ fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation>
             .into_iter()
             .next()
             .map(|flaw| flaw.why);
+        let grade_cause = results::known_failure(view, ip, node.id)
+            .filter(|_| !grade.is_impaired_or_dead())
+            .or(grade_cause);
 
         CandidateExplanation {
             node: node.id,

@@ -153,7 +153,7 @@ pub struct CandidateExplanation {
     /// Reason why the node is not a candidate.
     pub unfit: Option<String>,
     pub grade: Grade,
-    /// The cause, unless the grade is good.
+    /// The cause of the grade, or the failure of the last move or rehearsal to the node.
     pub grade_cause: Option<String>,
     /// Time for which this leader has seen the grade.
     pub grade_age: Duration,

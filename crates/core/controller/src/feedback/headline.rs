@@ -9,8 +9,8 @@ use crate::evidence::grade::{self, Impact};
 use crate::evidence::routes;
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
-use crate::moves::receivers;
 use crate::moves::spare::{self, SpareDecision};
+use crate::moves::{provider_calls, receivers};
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FloatingIpName, NodeId, RouteId};
@@ -32,7 +32,7 @@ pub struct Summary {
     pub receivers: BTreeMap<FloatingIpName, BTreeSet<NodeId>>,
     /// For each address, the untested parts of its failover.
     pub untested: BTreeMap<FloatingIpName, Vec<String>>,
-    /// Why the spare of an address can begin no rehearsal now.
+    /// What the rehearsals of an address wait for.
     pub rehearsal_obstacles: BTreeMap<FloatingIpName, String>,
 }
 
@@ -142,9 +142,14 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
 
 fn rehearsal_obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     let spare = view.spec.spare_for(ip)?;
+    if view.operation(&spare.name).is_some() {
+        return provider_calls::obstacle(view, spare);
+    }
+
     match spare::decide(view, spare) {
-        SpareDecision::Wait(why) if view.operation(&spare.name).is_none() => Some(why),
-        _ => None,
+        // The provider's error says more than the wait for its route.
+        SpareDecision::Wait(why) => provider_calls::no_caller_reason(view, spare).or(Some(why)),
+        SpareDecision::Rest | SpareDecision::Propose(_) => None,
     }
 }
 

@@ -128,7 +128,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         steps,
         rules: choice.target.map(|target| target.rules).unwrap_or_default(),
         refusal: running.or(choice.refusal),
-        predicted_outage: outage(view, ip, choice.kind, &fence),
+        predicted_outage: outage(view, ip, target, choice.kind, &fence),
         rooms: load.map(|load| load.rooms),
         tunnels: load.map(|load| load.tunnels),
     })
@@ -160,6 +160,7 @@ fn can_keep(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> boo
 fn outage(
     view: &View<'_>,
     ip: &FloatingIpSpec,
+    target: Option<NodeId>,
     kind: OperationKind,
     fence: &MovePlanStep,
 ) -> Prediction {
@@ -170,6 +171,7 @@ fn outage(
         return prediction::after_release(
             view,
             ip,
+            target,
             &FailoverStats::of(view.state),
             MoveTrigger::Planned,
         );
@@ -180,7 +182,7 @@ fn outage(
     } else {
         fence.at_most
     };
-    prediction::usual_handover(view, ip).after(wait)
+    prediction::usual_handover(view, ip, target).after(wait)
 }
 
 /// Time to commit and apply one command if no failure occurs.

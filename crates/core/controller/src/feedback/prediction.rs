@@ -49,12 +49,15 @@ const DOCUMENTED_PROVIDER_TIME: Duration = Duration::from_mins(1);
 
 /// Estimates the time from the fence until the clients arrive at the target: four commits, or the
 /// work of a provider.
-pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Prediction {
+pub(crate) fn usual_handover(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    target: Option<NodeId>,
+) -> Prediction {
     if !ip.provider.needs_calls() {
         return Prediction::by_timings(4 * USUAL_COMMIT_TIME);
     }
 
-    // The slowest candidate counts, because any of them may be the target.
     let addresses = [Some(ip), view.spec.spare_for(ip)].into_iter().flatten();
     let newest_time = |node| {
         let results = addresses
@@ -63,6 +66,14 @@ pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Prediction
         let timed = results.filter(|result| result.took.is_some());
         timed.max_by_key(|result| result.passed_at)?.took
     };
+    if let Some(took) = target.and_then(newest_time) {
+        return Prediction {
+            about: took,
+            moves: 1,
+        };
+    }
+
+    // Without a measurement of the target, the slowest candidate stands in.
     let candidates = view.spec.candidates(ip);
     let measured: Vec<_> = candidates.filter_map(|node| newest_time(node.id)).collect();
     match measured.iter().max() {
@@ -78,6 +89,7 @@ pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Prediction
 pub(crate) fn after_release(
     view: &View<'_>,
     ip: &FloatingIpSpec,
+    target: Option<NodeId>,
     failover_stats: &FailoverStats,
     trigger: MoveTrigger,
 ) -> Prediction {
@@ -88,12 +100,12 @@ pub(crate) fn after_release(
         } else {
             Duration::ZERO
         };
-        return usual_handover(view, ip).after(wait);
+        return usual_handover(view, ip, target).after(wait);
     }
 
     match failover_stats.handover(trigger) {
         Some(handover) => Prediction::measured(handover),
-        None => usual_handover(view, ip),
+        None => usual_handover(view, ip, target),
     }
 }
 
@@ -102,11 +114,12 @@ pub(crate) fn after_release(
 pub(crate) fn after_silence(
     view: &View<'_>,
     ip: &FloatingIpSpec,
+    target: Option<NodeId>,
     failover_stats: &FailoverStats,
 ) -> Prediction {
     let arrival = match failover_stats.arrival() {
         Some(arrival) if !ip.provider.needs_calls() => Prediction::measured(arrival),
-        _ => usual_handover(view, ip),
+        _ => usual_handover(view, ip, target),
     };
     arrival.after(view.timing.wait())
 }

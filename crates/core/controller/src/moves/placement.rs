@@ -7,6 +7,7 @@
 use super::crash_loop;
 use super::difference::{self, Difference};
 use super::owner_state::{self, OwnerState, has_successor};
+use super::results;
 use super::rule_result::RuleResult;
 use super::rules::{self, MoveUrgency};
 use super::wait_reason::WaitReason;
@@ -493,10 +494,6 @@ pub(crate) fn ranked<'a>(
         }
     };
 
-    let spare = view.spec.spare_for(ip);
-    let has_failed_move =
-        |ip: &FloatingIpSpec, node: &NodeSpec| view.state.move_failure(&ip.name, node.id).is_some();
-
     let unsound = VoterCount::of(view, view.leader).unsound;
     let rank = |node: &NodeSpec| {
         Some(Rank {
@@ -507,8 +504,7 @@ pub(crate) fn ranked<'a>(
             runs_fatal_version: preference.fatal_version.is_some()
                 && preference.fatal_version == version(node),
             is_last_choice: preference.last == Some(node.id),
-            has_failed_move: has_failed_move(ip, node)
-                || spare.is_some_and(|spare| has_failed_move(spare, node)),
+            has_failed_move: results::known_failure(view, ip, node.id).is_some(),
             is_at_unhealthy_site: healthy_at(&node.site) < view.healthy_min(),
             lacks_store: rules::lacks_store(view, node),
             is_degraded: rules::is_degraded(view, node) || unsound.contains_key(&node.id),

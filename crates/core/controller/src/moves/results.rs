@@ -84,6 +84,16 @@ pub(crate) fn late_arrival(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Comma
     record(view, ip, owner, None, None)
 }
 
+/// Describes the failure of the last move or rehearsal to a node, if there was one.
+pub(crate) fn known_failure(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<String> {
+    if let Some(why) = view.state.move_failure(&ip.name, node) {
+        return Some(format!("the last move to it has failed: {why}"));
+    }
+    let spare = view.spec.spare_for(ip)?;
+    let why = view.state.move_failure(&spare.name, node)?;
+    Some(format!("its rehearsal has failed: {why}"))
+}
+
 fn record(
     view: &View<'_>,
     ip: &FloatingIpSpec,

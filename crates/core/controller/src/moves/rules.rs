@@ -4,7 +4,7 @@
 
 use super::provider_calls::Route;
 use super::rule_result::RuleResult;
-use super::{breaker, provider_calls};
+use super::{breaker, provider_calls, results};
 use crate::evidence::contact::Contact;
 use crate::evidence::view::View;
 use crate::evidence::{grade, routes};
@@ -125,7 +125,13 @@ fn target_ready(
     match unready(view, ip, target) {
         Some(why) if urgency.unserved => (true, why + UNSERVED_SUFFIX),
         Some(why) => (false, why),
-        None => (true, format!("{} reports and is ready", target.name)),
+        None => {
+            let failure = results::known_failure(view, ip, target.id);
+            let doubt = failure
+                .map(|why| format!(", but {why}"))
+                .unwrap_or_default();
+            (true, format!("{} reports and is ready{doubt}", target.name))
+        }
     }
 }
 

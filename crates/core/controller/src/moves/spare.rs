@@ -169,7 +169,8 @@ impl<'a> Rehearsals<'a> {
             ));
         }
 
-        let last = self.last_move(self.spare)?;
+        let last = self.last_move(self.spare);
+        let last = last.filter(|made| made.reason == Reason::Rehearsal)?;
         let (_, outcome) = last.ended?;
         let began = last.steps.first()?.started;
         let result = self.result(last.target).filter(|result| result.at >= began);

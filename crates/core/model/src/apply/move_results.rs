@@ -3,7 +3,7 @@
 use super::Effect;
 use crate::event::Event;
 use crate::ids::{FloatingIpName, NodeId};
-use crate::spec::ClusterSpec;
+use crate::spec::{ClusterSpec, FloatingIpSpec};
 use crate::state::State;
 use crate::state::move_result::MoveResult;
 use crate::state::outage::CAUSE_LENGTH_MAX;
@@ -52,9 +52,14 @@ impl State {
     }
 
     /// Drops the results of failed moves, and returns whether there were any. Their nodes are then
-    /// untested again.
+    /// untested again. A failed rehearsal stays, because repeating it costs nothing.
     pub(super) fn forget_failed_moves(&mut self) -> bool {
-        self.retain_move_results(|_, _, result| result.failure.is_none())
+        let spec = self.spec.clone();
+        let is_spare = |ip: &FloatingIpName| {
+            let ip = spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+            ip.is_some_and(FloatingIpSpec::is_spare)
+        };
+        self.retain_move_results(|ip, _, result| result.failure.is_none() || is_spare(ip))
     }
 
     /// Drops the results that say nothing about `spec`: those of another address, provider or host.

@@ -126,7 +126,7 @@ pub fn stored_from_json(text: &[u8]) -> Result<ClusterSpec, SpecError> {
 /// Writes a specification as TOML. Fails for numbers that TOML cannot hold (above 2^63 - 1).
 #[inline] // as `from_toml`
 pub fn to_toml(spec: &ClusterSpec) -> Result<String, SpecError> {
-    toml::to_string(spec).map_err(SpecError::syntax)
+    toml::to_string(&spec.without_inherited_lists()).map_err(SpecError::syntax)
 }
 
 /// The parts that are checked before the rest is parsed. The syntax depends on the version.

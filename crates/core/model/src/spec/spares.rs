@@ -54,6 +54,25 @@ impl ClusterSpec {
         self.floating_ip(spare.spare_of.as_ref()?)
     }
 
+    /// Returns a copy in which each spare leaves out the ports and sites that it inherits. An
+    /// operator who edits that copy changes them in one place.
+    pub(super) fn without_inherited_lists(&self) -> Self {
+        let mut spec = self.clone();
+        for spare in &mut spec.floating_ips {
+            let Some(first) = self.rehearsed_by(spare) else {
+                continue;
+            };
+            if (&spare.ports, &spare.tls_ports) == (&first.ports, &first.tls_ports) {
+                spare.ports.clear();
+                spare.tls_ports.clear();
+            }
+            if spare.sites == first.sites {
+                spare.sites.clear();
+            }
+        }
+        spec
+    }
+
     /// Gives each spare the settings that it shares with its address.
     pub(super) fn with_complete_spares(mut self) -> Self {
         for index in 0..self.floating_ips.len() {

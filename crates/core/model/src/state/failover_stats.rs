@@ -123,7 +123,7 @@ impl FailoverStats {
         for operation in state
             .history
             .iter()
-            .filter(|operation| !is_fixed(&operation.ip) && !state.is_spare(&operation.ip))
+            .filter(|operation| !is_fixed(&operation.ip) && !state.is_move_of_spare(operation))
         {
             if let Some(trigger) = MoveTrigger::of(operation) {
                 by_trigger.entry(trigger).or_default().push(operation);

@@ -5,6 +5,7 @@
 
 use super::{FloatingIpState, State};
 use crate::ids::{FloatingIpName, NodeId};
+use crate::operation::{Operation, Reason};
 use crate::spec::FloatingIpSpec;
 use crate::time::WallTime;
 use std::time::Duration;
@@ -33,6 +34,11 @@ impl State {
     pub fn is_spare(&self, ip: &FloatingIpName) -> bool {
         let ip = self.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
         ip.is_some_and(FloatingIpSpec::is_spare)
+    }
+
+    /// Whether a move has moved no client. It may be that of a spare which no longer exists.
+    pub fn is_move_of_spare(&self, operation: &Operation) -> bool {
+        operation.reason == Reason::Rehearsal || self.is_spare(&operation.ip)
     }
 
     /// Returns the records of all addresses but the spares. That includes removed addresses.

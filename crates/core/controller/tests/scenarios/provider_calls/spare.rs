@@ -7,8 +7,8 @@ use twinsite_controller::{
 };
 use twinsite_model::spec::{FloatingIpSpec, HumanDuration, ProviderKind};
 use twinsite_model::{
-    BootTime, Command, FloatingIpName, MoveKind, MoveRequest, MoveTarget, NodeId, Profile, Reason,
-    WallTime,
+    BootTime, ClusterSpec, Command, FailoverStats, FloatingIpName, MoveKind, MoveRequest,
+    MoveTarget, NodeId, Profile, Reason, WallTime,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -196,7 +196,15 @@ fn a_fault_at_the_resting_spare_ranks_its_node_lower() {
         panic!("{:?}", warnings(&cluster));
     };
     assert!(why.contains("get no response"), "{why}");
-    let forecast = cluster.explain().failover;
+
+    cluster
+        .request(OperatorAction::Propose(Command::ResetBreaker))
+        .unwrap();
+    let explanation = cluster.explain();
+    let last = explanation.candidates.last().unwrap();
+    assert_eq!(last.node, GRA_2);
+    assert!(last.grade_cause.as_ref().unwrap().contains("rehearsal"));
+    let forecast = explanation.failover;
     assert!(matches!(forecast, Forecast::Possible { target: SBG_1, .. }));
 }
 
@@ -273,7 +281,9 @@ fn the_forecast_uses_the_time_of_the_rehearsals() {
     let mut cluster = rehearsed();
     let took = 20 * SECOND;
     let results = &mut cluster.core.state.floating_ips[&spare()].move_results;
-    results.get_mut(&SBG_1).unwrap().took = Some(took);
+    results.get_mut(&GRA_2).unwrap().took = Some(took);
+    // Only the move to the node that would take over counts.
+    results.get_mut(&SBG_1).unwrap().took = Some(9 * took);
 
     let Forecast::Possible { after_silence, .. } = cluster.explain().failover else {
         panic!("no failover");
@@ -294,4 +304,23 @@ fn rehearsals_displace_no_real_move_from_the_history() {
     let history = cluster.core.state.history.iter();
     let kept = history.filter(|made| made.ip == spare()).count();
     assert_eq!(kept, twinsite_model::state::HISTORY_PER_ADDRESS);
+}
+
+#[test]
+fn another_address_is_rehearsed_at_once_and_a_removed_spare_leaves_no_statistics() {
+    let mut cluster = rehearsed();
+    let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
+    spec.floating_ips[1].address = "198.51.100.12".parse().unwrap();
+    take_visits(&mut cluster);
+    cluster.commit(Command::ApplySpec {
+        spec: spec.clone().into(),
+    });
+    cluster.run(8 * SECOND);
+    assert_ne!(take_visits(&mut cluster), []);
+
+    cluster.run(15 * SECOND);
+    spec.floating_ips.truncate(1);
+    cluster.commit(Command::ApplySpec { spec: spec.into() });
+    cluster.run(5 * SECOND);
+    assert_eq!(FailoverStats::of(&cluster.core.state).rows().count(), 0);
 }

@@ -93,7 +93,11 @@ mod tests {
         assert_eq!(spare.interface, first.interface);
         assert!(spec.service_ips().eq([first]));
         assert!(spec.first_entrances().eq([first]));
-        assert_eq!(from_toml(&to_toml(&spec).unwrap()).unwrap(), spec);
+
+        let written = to_toml(&spec).unwrap();
+        assert_eq!(from_toml(&written).unwrap(), spec);
+        let edited = from_toml(&written.replacen("ports = [80]", "ports = [81]", 1)).unwrap();
+        assert_eq!(edited.floating_ips[1].ports, [81]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::format;
 use serde_json::{Value, json};
 use twinsite_api::v1;
 
-/// Returns the lines of a spare in `status`. `obstacle` says why no rehearsal can begin.
+/// Returns the lines of a spare in `status`. `obstacle` says what the rehearsals wait for.
 pub(super) fn lines(spare: &v1::Spare, obstacle: &str) -> String {
     let mut text = format!("  spare      {} {}\n", spare.address, spare.place());
     for rehearsal in &spare.rehearsals {
@@ -16,7 +16,8 @@ pub(super) fn lines(spare: &v1::Spare, obstacle: &str) -> String {
         text.push_str(&format!("  {label}  {}\n", result(rehearsal)));
     }
 
-    if !obstacle.is_empty() && spare.rehearsals.iter().any(|it| it.pending) {
+    let is_due = spare.operation.is_some() || spare.rehearsals.iter().any(|it| it.pending);
+    if is_due && !obstacle.is_empty() {
         text.push_str(&format!("  rehearsal  waits: {obstacle}\n"));
     }
     text

@@ -36,7 +36,9 @@ pub(crate) async fn rehearse(arguments: &RehearseArguments) -> Result<Exit, CliE
     let ip = arguments.ip.as_ref().map(FloatingIpName::as_str);
     client.rehearse(ip).await?;
 
-    let Progress { spare, obstacle } = follow(&client, ip, arguments.client.json).await?;
+    let Progress {
+        spare, obstacle, ..
+    } = follow(&client, ip, arguments.client.json).await?;
     if arguments.client.json {
         output::json(&spare_text::json(&spare, &obstacle))?;
     } else {
@@ -46,6 +48,11 @@ pub(crate) async fn rehearse(arguments: &RehearseArguments) -> Result<Exit, CliE
     }
 
     if spare.rehearsals.iter().any(|it| it.pending) {
+        let obstacle = if obstacle.is_empty() {
+            "a node is not ready"
+        } else {
+            &obstacle
+        };
         return Err(CliError::Refused(format!(
             "the rehearsal is not complete: {obstacle}; the cluster goes on when it can"
         )));
@@ -60,8 +67,10 @@ pub(crate) async fn rehearse(arguments: &RehearseArguments) -> Result<Exit, CliE
 
 struct Progress {
     spare: v1::Spare,
-    /// Why the next move cannot begin; empty if it can.
+    /// What the rehearsals wait for; empty if they do not.
     obstacle: String,
+    /// Whether a node that is present and able awaits its rehearsal.
+    can_go_on: bool,
 }
 
 /// Waits until every candidate has a result, or until the spare stays where it is.
@@ -82,19 +91,23 @@ async fn follow(client: &Client, ip: Option<&str>, is_quiet: bool) -> Result<Pro
         };
 
         let spare = &progress.spare;
-        let is_pending = spare.rehearsals.iter().any(|it| it.pending);
         let line = match &spare.operation {
             Some(operation) => {
                 moved_at = Instant::now();
-                format!("moving {} to {}", spare.address, operation.target_name)
+                let moving = format!("moving {} to {}", spare.address, operation.target_name);
+                if progress.obstacle.is_empty() {
+                    moving
+                } else {
+                    format!("{moving}: {}", progress.obstacle)
+                }
             }
-            None if !is_pending || !has_time => return Ok(progress),
+            None if !progress.can_go_on || !has_time => return Ok(progress),
             None if progress.obstacle.is_empty() => shown.clone(),
             None => format!("waiting: {}", progress.obstacle),
         };
 
         if !is_quiet && line != shown {
-            output::line(&line)?;
+            output::line(&twinsite_diagnostics::one_line(&line))?;
         }
         shown = line;
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -113,8 +126,25 @@ fn progress(response: v1::GetStateResponse, name: Option<&str>) -> Result<Progre
         CliError::Refused("the spare has left the specification meanwhile".to_owned())
     })?;
 
-    let mut truths = response.health.unwrap_or_default().truths.into_iter();
-    let truth = truths.find(|truth| truth.floating_ip == ip);
-    let obstacle = truth.unwrap_or_default().rehearsal_obstacle;
-    Ok(Progress { spare, obstacle })
+    let health = response.health.unwrap_or_default();
+    let truth = health.truths.iter().find(|truth| truth.floating_ip == ip);
+    let truth = truth.cloned().unwrap_or_default();
+    let is_able = |node: u64| {
+        let mut members = health.members.iter();
+        let is_silent = members.any(|it| it.id == node && it.heard == Some(false));
+        !is_silent && truth.unable.iter().all(|it| it.node != node)
+    };
+    // A node that has the spare is tested only by a move from another node.
+    let able: Vec<_> = spare
+        .rehearsals
+        .iter()
+        .filter(|it| is_able(it.node))
+        .collect();
+    let can_go_on = able.iter().any(|it| it.pending) && (able.len() > 1 || spare.owner.is_none());
+
+    Ok(Progress {
+        spare,
+        obstacle: truth.rehearsal_obstacle,
+        can_go_on,
+    })
 }

@@ -450,7 +450,7 @@ impl Notifier {
                 };
 
                 // Only a failed rehearsal needs an operator, and it raises an alarm.
-                if state.is_spare(&ended.ip) {
+                if state.is_move_of_spare(ended) {
                     return;
                 }
 

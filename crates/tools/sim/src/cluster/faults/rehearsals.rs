@@ -18,7 +18,7 @@ use twinsite_model::spec::{Failback, FloatingIpSpec, HumanDuration};
 use twinsite_model::{DisabledRule, Format, Profile, Timing};
 
 /// One seed in this many has such a run.
-const SEEDS_PER_RUN: u64 = 3;
+const SEEDS_PER_RUN: u64 = 5;
 const PROVIDER_CALL: Duration = Duration::from_secs(1);
 /// The interval at which the service is sampled.
 const SAMPLE: TrueTime = 10 * MS;
@@ -91,7 +91,8 @@ impl Case {
         profile: Profile::Wan,
         task: Some(Duration::from_secs(8)),
         victim: Victim::Owner,
-        delay: Duration::from_millis(500),
+        // The spare is then on its way back from the owner to the standby.
+        delay: Duration::from_secs(10),
     };
 
     fn draw(random: &mut fastrand::Rng) -> Self {
