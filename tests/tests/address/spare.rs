@@ -3,12 +3,20 @@
 use super::routed::Client;
 use super::two_sites::{ROUTED, ROUTED_SPARE, SECOND_PORT, TwoSites, set_fault};
 use serde_json::Value;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_provider_simulator::Simulator;
-use twinsite_tests::lab_is_possible;
+use twinsite_tests::{in_namespace, lab_is_possible, metric};
+use twinsite_lab::layout::METRICS_PORT;
+
+const FAILED: &str = r#"twinsite_rehearsal_failed{ip="public",node="sbg-1"}"#;
 
 impl TwoSites {
+    fn metric(&self, name: &'static str) -> Option<f64> {
+        let address = SocketAddr::new(self.spec.nodes[0].peer.ip(), METRICS_PORT);
+        in_namespace(&self.lab.namespace("gra-1"), move || metric(address, name))
+    }
+
     /// Makes the standby admit its second port only at its own address. Without a spare, no probe
     /// shows that.
     fn drop_port_at_standby(&self) {
@@ -131,9 +139,14 @@ fn a_dropped_port_is_reported_on_a_shared_network_until_it_is_repaired() {
     let rehearsal = cluster.lab.ask(&["rehearse"]).assert_success();
     assert!(rehearsal.out.contains("sbg-1 passed"), "{}", rehearsal.out);
 
+    assert_eq!(cluster.metric(FAILED), Some(0.0));
+    let epoch = r#"twinsite_floating_ip_epoch{ip="spare"}"#;
+    assert_eq!(cluster.metric(epoch), None, "it would raise an alert");
+
     // The probes of the resting spare find this, without another move.
     cluster.drop_port_at_standby();
     cluster.wait_for_warning("port 8081");
+    assert_eq!(cluster.metric(FAILED), Some(1.0));
     let rehearsal = cluster.lab.ask(&["rehearse"]);
     assert_eq!(rehearsal.code, 1, "{}", rehearsal.out);
 

@@ -210,6 +210,36 @@ async fn reports_the_routing_and_is_busy_during_a_task() {
 }
 
 #[tokio::test]
+async fn a_spare_leaves_the_requests_that_a_real_move_needs() {
+    let server = fixture().await.server;
+    let config = OvhClientConfig {
+        endpoint: server.endpoint("/1.0"),
+        authorities: Some(server.authorities()),
+        login: OvhLogin::Application {
+            key: "AK".to_owned(),
+            secret: server.secret("secret", "AS"),
+            consumer: server.secret("consumer", "CK"),
+        },
+    };
+    let client = OvhClient::new(config, &RequestBudgets::default()).unwrap();
+    let [spare, real] = [true, false].map(|is_spare| {
+        client.route(RouteTargets {
+            is_spare,
+            ..destination("198.51.100.7", &["ns1.example.eu", "ns2.example.eu"])
+        })
+    });
+
+    while spare.follow_move(ProviderCallId(0)).await.is_ok() {}
+    let called = spare.route(&provider_call(2), soon()).await;
+    assert!(matches!(called, Err(RoutedError::Deferred(_))), "{called:?}");
+    let spent = server.lines().len();
+    assert!(spent <= 16, "a quarter of the limit, and the time: {spent}");
+
+    assert!(real.routing().await.is_ok());
+    assert_eq!(real.route(&provider_call(2), soon()).await, Ok(()));
+}
+
+#[tokio::test]
 async fn an_ended_task_is_read_once() {
     let set = fixture().await;
     let seen = |to: Option<u64>, busy| {

@@ -55,13 +55,12 @@ pub(crate) fn decide(view: &View<'_>, spare: &FloatingIpSpec) -> SpareDecision {
     }
 
     let mut candidates = view.spec.candidates(ip);
-    let is_any_due = candidates.any(|node| rehearsals.why_due(node.id).is_some());
-    let unfit = view.spec.candidates(ip).filter(|_| is_any_due);
-    unfit
-        .filter_map(|node| rules::unfit(view, ip, node))
-        .map(SpareDecision::Wait)
-        .next()
-        .unwrap_or(SpareDecision::Rest)
+    if candidates.all(|node| rehearsals.why_due(node.id).is_none()) {
+        return SpareDecision::Rest;
+    }
+    let mut candidates = view.spec.candidates(ip);
+    let unfit = candidates.find_map(|node| rules::unfit(view, ip, node));
+    unfit.map_or(SpareDecision::Rest, SpareDecision::Wait)
 }
 
 /// Returns the command for an operator's request, which names an address or its spare.
@@ -145,9 +144,10 @@ impl<'a> Rehearsals<'a> {
 
         let holder = self.holder().filter(|node| self.has_passed(*node))?;
         let outside = Outside::of(view, spare);
-        let has_lasted = outside.is_silent_for(view.timing.detection_time());
-        let why = outside.outage().filter(|_| has_lasted)?;
-        Some(record(holder, why))
+        if !outside.is_silent_for(view.timing.detection_time()) {
+            return None;
+        }
+        Some(record(holder, outside.outage()?))
     }
 
     /// Returns why the next move of the spare must wait for the end of earlier work.
