@@ -4,10 +4,10 @@ use super::routed::Client;
 use super::two_sites::{ROUTED, ROUTED_SPARE, SECOND_PORT, TwoSites, set_fault};
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
+use twinsite_lab::layout::METRICS_PORT;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_provider_simulator::Simulator;
 use twinsite_tests::{in_namespace, lab_is_possible, metric};
-use twinsite_lab::layout::METRICS_PORT;
 
 const FAILED: &str = r#"twinsite_rehearsal_failed{ip="public",node="sbg-1"}"#;
 

@@ -231,7 +231,10 @@ async fn a_spare_leaves_the_requests_that_a_real_move_needs() {
 
     while spare.follow_move(ProviderCallId(0)).await.is_ok() {}
     let called = spare.route(&provider_call(2), soon()).await;
-    assert!(matches!(called, Err(RoutedError::Deferred(_))), "{called:?}");
+    assert!(
+        matches!(called, Err(RoutedError::Deferred(_))),
+        "{called:?}"
+    );
     let spent = server.lines().len();
     assert!(spent <= 16, "a quarter of the limit, and the time: {spent}");
 

@@ -4,18 +4,43 @@ mod requests;
 mod transfers;
 mod unsound;
 
-use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, ip, move_request};
+use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
 use twinsite_controller::{
-    AnnouncedView, ControllerEffect, OperatorAction, ReleaseSource, election_order,
+    AnnouncedView, ControllerEffect, Headline, OperatorAction, OutsideView, ReleaseSource,
+    election_order,
 };
 use twinsite_model::spec::{HumanDuration, NodeKind, NodeSpec};
-use twinsite_model::{ClusterSpec, Command, MoveKind, MoveTarget, NodeId, Outcome, Step};
+use twinsite_model::{BootTime, ClusterSpec, Command, MoveKind, MoveTarget, NodeId, Outcome, Step};
 
 fn with_lease(cluster: &Cluster, milliseconds: u64) -> Command {
     let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.timing.lease = Some(HumanDuration(Duration::from_millis(milliseconds)));
     Command::ApplySpec { spec: spec.into() }
+}
+
+#[test]
+fn a_new_leader_does_not_take_one_blind_observer_for_an_outage() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.adjust_report = |report| {
+        if report.node == GRA_2 {
+            report.floating_ips.entry(ip()).or_default().outside = Some(OutsideView::Silent {
+                port: Some(80),
+                detail: "no carrier".to_owned(),
+            });
+        }
+    };
+    let later = cluster.now + Duration::from_millis(150);
+    cluster.reports_from = [GRA_1, SBG_1, SBG_2, WITNESS]
+        .map(|node| (node, later))
+        .into();
+    cluster.elect();
+    cluster.run(Duration::from_millis(50));
+
+    let leader = &cluster.core.leader;
+    let summary = leader.summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state);
+    let headline = summary.unwrap().headline;
+    assert!(matches!(headline, Headline::NewLeader(_)), "{headline:?}");
 }
 
 #[test]

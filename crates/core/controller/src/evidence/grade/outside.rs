@@ -181,7 +181,14 @@ impl<'a> Outside<'a> {
         let no_observer_is_answered = !self.observers.is_empty()
             && self.observers.iter().all(|it| it.outside.token().is_none());
         let no_port_ever_worked = self.graded_port_probes().next().is_none();
-        let is_unserved = no_observer_is_answered && (self.holder.is_none() || no_port_ever_worked);
+        // A new leader may have heard only the one observer that has a fault itself.
+        let lacks_reports = self
+            .view
+            .awaits_first_reports(&self.view.spec.nodes)
+            .is_some();
+        let is_unserved = no_observer_is_answered
+            && !lacks_reports
+            && (self.holder.is_none() || no_port_ever_worked);
         let impact = if is_unserved {
             Impact::NotServed
         } else {
