@@ -13,6 +13,7 @@ use crate::moves::journal;
 use crate::moves::placement::{self, PlacementDecision};
 use crate::moves::provider_calls;
 use crate::moves::rules;
+use crate::moves::spare;
 use crate::redis;
 use crate::report::{FaultKind, OutsideView};
 use std::collections::{BTreeMap, BTreeSet};
@@ -234,14 +235,21 @@ fn failed_moves(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Alarm> {
     alarms.collect()
 }
 
-/// Returns an alarm for each candidate at which the spare of an address has failed.
+/// Returns an alarm for each candidate at which the spare of an address has failed, or which cannot
+/// hold it.
 fn failed_rehearsals(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Alarm> {
     let Some(spare) = view.spec.spare_for(ip) else {
         return Vec::new();
     };
     let alarms = view.spec.candidates(ip).filter_map(|node| {
+        let why = match view.state.move_failure(&spare.name, node.id) {
+            Some(why) => why.to_owned(),
+            // A fault that concerns the real address too has an alarm of its own.
+            None if rules::unfit(view, ip, node).is_some() => return None,
+            None => spare::inability(view, spare, node.id)?,
+        };
         Some(Alarm::MoveFailed {
-            why: view.state.move_failure(&spare.name, node.id)?.to_owned(),
+            why,
             ip: ip.name.clone(),
             node: node.id,
             is_rehearsal: true,

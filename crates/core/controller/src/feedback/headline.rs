@@ -148,7 +148,10 @@ fn rehearsal_obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
 
     match spare::decide(view, spare) {
         // The provider's error says more than the wait for its route.
-        SpareDecision::Wait(why) => provider_calls::no_caller_reason(view, spare).or(Some(why)),
+        SpareDecision::Wait(why) => {
+            let mut errors = provider_calls::unable(view, &spare.name);
+            Some(errors.next().map_or(why, |(_, error)| error.to_owned()))
+        }
         SpareDecision::Rest | SpareDecision::Propose(_) => None,
     }
 }

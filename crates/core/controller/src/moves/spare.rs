@@ -5,7 +5,7 @@
 
 use super::provider_calls::{self, Route};
 use super::{owner_state, placement, rules};
-use crate::evidence::grade::{self, Evidence, Outside};
+use crate::evidence::grade::{self, Outside};
 use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
 use crate::operator::OperatorRefusal;
@@ -42,7 +42,7 @@ pub(crate) fn decide(view: &View<'_>, spare: &FloatingIpSpec) -> SpareDecision {
     }
 
     let rehearsals = Rehearsals { view, ip, spare };
-    if let Some(command) = rehearsals.failure_without_move() {
+    if let Some(command) = rehearsals.failure_at_rest() {
         return SpareDecision::Propose(Box::new(command));
     }
     if let Some(why) = rehearsals.reason_to_pause() {
@@ -59,7 +59,8 @@ pub(crate) fn decide(view: &View<'_>, spare: &FloatingIpSpec) -> SpareDecision {
         return SpareDecision::Rest;
     }
     let mut candidates = view.spec.candidates(ip);
-    let unfit = candidates.find_map(|node| rules::unfit(view, ip, node));
+    let unfit = candidates
+        .find_map(|node| rules::unfit(view, ip, node).or_else(|| inability(view, spare, node.id)));
     unfit.map_or(SpareDecision::Rest, SpareDecision::Wait)
 }
 
@@ -105,6 +106,17 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     }
 }
 
+/// Returns why a node reports that it could not hold a spare. That is not recorded as a result,
+/// because it also holds for a moment after each start and each change.
+pub(crate) fn inability(view: &View<'_>, spare: &FloatingIpSpec, node: NodeId) -> Option<String> {
+    let why = view.observed(node, &spare.name)?.unable.as_ref()?;
+    Some(format!(
+        "{} cannot hold {}: {why}",
+        view.name(node),
+        spare.name
+    ))
+}
+
 /// Whether an address works, and so do its observers. Only then does a failed probe of its spare
 /// say something about the spare's host.
 pub(super) fn is_confirmed(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
@@ -122,32 +134,21 @@ struct Rehearsals<'a> {
 }
 
 impl<'a> Rehearsals<'a> {
-    /// Returns the record of a failure that needs no move: a due candidate cannot hold the spare,
-    /// or the probes of the resting spare have failed for the long delay.
-    fn failure_without_move(&self) -> Option<Command> {
-        let (view, spare) = (self.view, self.spare);
-        let record = |node, why| Command::RecordMoveResult {
-            ip: spare.name.clone(),
-            node,
-            took: None,
-            failure: Some(why),
-        };
-
-        for node in self.fit_candidates() {
-            let fault = grade::fault(view, spare, node.id);
-            if let Some(fault) = fault.filter(|fault| fault.evidence == Evidence::Unable)
-                && (self.has_passed(node.id) || self.why_due(node.id).is_some())
-            {
-                return Some(record(node.id, fault.why));
-            }
-        }
-
+    /// Returns the record of a failure, once the probes of the resting spare have failed for the
+    /// long delay.
+    fn failure_at_rest(&self) -> Option<Command> {
         let holder = self.holder().filter(|node| self.has_passed(*node))?;
-        let outside = Outside::of(view, spare);
-        if !outside.is_silent_for(view.timing.detection_time()) {
+        let outside = Outside::of(self.view, self.spare);
+        if !outside.is_silent_for(self.view.timing.detection_time()) {
             return None;
         }
-        Some(record(holder, outside.outage()?))
+
+        Some(Command::RecordMoveResult {
+            ip: self.spare.name.clone(),
+            node: holder,
+            took: None,
+            failure: Some(outside.outage()?),
+        })
     }
 
     /// Returns why the next move of the spare must wait for the end of earlier work.
@@ -275,15 +276,17 @@ impl<'a> Rehearsals<'a> {
         let ranked = placement::standbys(self.view, self.ip).into_iter();
         let mut fit = ranked.filter(|node| rules::unfit(self.view, self.ip, node).is_none());
         let node = fit.next()?.id;
-        let seen = self.view.observed(node, &self.spare.name);
-        seen.is_none_or(|seen| seen.unable.is_none())
+        inability(self.view, self.spare, node)
+            .is_none()
             .then_some(node)
     }
 
     /// Returns the candidates without a known fault. Other alarms name the faults of the rest.
     fn fit_candidates(&self) -> impl Iterator<Item = &'a NodeSpec> {
         let candidates = self.view.spec.candidates(self.ip);
-        candidates.filter(|node| rules::unfit(self.view, self.ip, node).is_none())
+        candidates
+            .filter(|node| rules::unfit(self.view, self.ip, node).is_none())
+            .filter(|node| inability(self.view, self.spare, node.id).is_none())
     }
 
     /// Returns the spare's owner, unless it is gone.

@@ -324,3 +324,21 @@ fn another_address_is_rehearsed_at_once_and_a_removed_spare_leaves_no_statistics
     cluster.run(5 * SECOND);
     assert_eq!(FailoverStats::of(&cluster.core.state).rows().count(), 0);
 }
+
+#[test]
+fn a_node_that_cannot_hold_the_spare_is_a_warning_only_while_that_lasts() {
+    let mut cluster = rehearsed();
+    cluster.adjust_report = |report| {
+        if report.node == SBG_2 {
+            let seen = report.floating_ips.get_mut(&spare()).unwrap();
+            seen.unable = Some("its port is taken".to_owned());
+        }
+    };
+    cluster.run(10 * SECOND);
+    let why = "sbg-2 cannot hold spare: its port is taken".to_owned();
+    assert_eq!(warnings(&cluster), [(SBG_2, why)]);
+
+    cluster.adjust_report = |_| ();
+    cluster.run(5 * SECOND);
+    assert_eq!(warnings(&cluster), []);
+}
