@@ -1,5 +1,6 @@
 //! Real processes, judged by what clients and operators get.
 
+use crate::PROCESSORS;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,6 +19,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// Runs a test with a witness, and with one node and two meeting instances at each site.
 fn with_cluster(test: impl AsyncFnOnce(&mut TestCluster)) {
+    let _exclusive = PROCESSORS.write();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -164,5 +166,6 @@ fn a_switchover_by_grpc_moves_the_address_and_announced_ip() {
 
 #[test]
 fn a_drill_kills_the_owner_and_finds_no_double_answer() {
+    let _exclusive = PROCESSORS.write();
     run_drill("owner-killed", &["--embedded"]);
 }

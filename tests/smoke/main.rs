@@ -11,3 +11,9 @@
 
 mod clusters;
 mod seeds;
+
+use parking_lot::RwLock;
+
+/// A cluster runs in real time, so it takes this lock for writing. Tests that only compute share
+/// it.
+static PROCESSORS: RwLock<()> = RwLock::new(());

@@ -1,8 +1,10 @@
 //! The real consensus and controller in simulated clusters. `cargo xtask sim` runs many more seeds.
 
+use crate::PROCESSORS;
 use twinsite_sim::cluster::Run;
 
 fn assert_no_rule_is_broken(seeds: impl Iterator<Item = u64>) {
+    let _shared = PROCESSORS.read();
     for seed in seeds {
         assert_eq!(
             Run::of(seed).execute().violation,
