@@ -7,8 +7,8 @@
 use std::ops::Sub;
 use std::time::Duration;
 
-/// The most connections in a ring. With fewer, a loss of 2 % stalls all of them often enough to
-/// end a lease of `lan`.
+/// The most connections in a ring. In the simulation, a loss of 2 % stalls all connections of a
+/// smaller ring often enough to end a lease of `lan`.
 pub const RING_SIZE_MAX: usize = 4;
 /// Time without a response after which the next call takes the next connection. It is below the
 /// shortest heartbeat.

@@ -1,4 +1,4 @@
-//! What the real moves of an address have shown about each candidate.
+//! The results of an address's moves and rehearsals, for each candidate.
 //!
 //! No probe of a standby takes the way of a provider's route. Only a move tests that way, so its
 //! result outlives the history of moves.
