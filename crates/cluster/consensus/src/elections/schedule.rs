@@ -17,6 +17,7 @@
 //! a live leader reject. openraft's own timer remains as a fallback.
 
 use openraft::AsyncRuntime;
+use rand::RngExt as _;
 use std::sync::Arc;
 use tokio::sync::watch;
 use twinsite_model::{NodeId, Timing};
@@ -42,8 +43,18 @@ pub(crate) struct ElectionTimer<Instant> {
     helped: Option<Instant>,
     /// Time of the first pre-vote request from another node since the last leader contact.
     pre_vote_at: Option<Instant>,
-    /// The number of terms since that of the last known commit, and when it last changed.
-    fruitless_terms: Option<(u64, Instant)>,
+    hold_off: Option<HoldOff<Instant>>,
+}
+
+/// The wait for a term that follows one without a commit.
+#[derive(Clone, Copy)]
+struct HoldOff<Instant> {
+    /// The number of terms since that of the last known commit.
+    fruitless_terms: u64,
+    began: Instant,
+    /// A random share of a heartbeat. Two nodes can have the same position, because they know no
+    /// order or have heard different leaders. They would otherwise split every further vote.
+    jitter: f64,
 }
 
 impl<Instant: openraft::Instant> ElectionTimer<Instant> {
@@ -60,9 +71,10 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
     /// Returns the time before which this node starts no election, because the present term follows
     /// one that committed nothing.
     pub(crate) fn holds_off_until(&self, timing: &Timing) -> Option<Instant> {
-        let (terms, began) = self.fruitless_terms.filter(|(terms, _)| *terms > 1)?;
-        let factor = (2 * (terms - 1)).min(TERM_TIME_MAX) as u32;
-        Some(began + timing.election_max * factor + timing.heartbeat * self.position())
+        let hold_off = self.hold_off?;
+        let factor = (2 * (hold_off.fruitless_terms - 1)).min(TERM_TIME_MAX) as u32;
+        let behind = f64::from(self.position()) + hold_off.jitter;
+        Some(hold_off.began + timing.election_max * factor + timing.heartbeat.mul_f64(behind))
     }
 
     /// Returns the earliest time to stand:
@@ -120,18 +132,25 @@ impl<RT: AsyncRuntime> ElectionSchedule<RT> {
             heard: None,
             helped: None,
             pre_vote_at: None,
-            fruitless_terms: None,
+            hold_off: None,
         }))
     }
 
     /// Records the number of terms since that of the last known commit.
     pub(crate) fn record_fruitless_terms(&self, terms: u64) {
         self.0.send_if_modified(|turn| {
-            let is_new = turn.fruitless_terms.is_none_or(|(known, _)| known != terms);
-            if is_new {
-                turn.fruitless_terms = Some((terms, openraft::Instant::now()));
+            // The first term without a commit is an ordinary election.
+            let fruitless_terms = Some(terms).filter(|terms| *terms > 1);
+            if fruitless_terms == turn.hold_off.map(|known| known.fruitless_terms) {
+                return false;
             }
-            is_new
+
+            turn.hold_off = fruitless_terms.map(|fruitless_terms| HoldOff {
+                fruitless_terms,
+                began: openraft::Instant::now(),
+                jitter: RT::thread_rng().random(),
+            });
+            true
         });
     }
 
@@ -200,7 +219,7 @@ mod tests {
             heard: Some((leader, heard)),
             helped: None,
             pre_vote_at: None,
-            fruitless_terms: None,
+            hold_off: None,
         };
         let comes = |turn: &ElectionTimer<Instant>, stood: Option<Duration>| {
             turn.next_election_at(&timing, stood.map(|stood| heard + stood))

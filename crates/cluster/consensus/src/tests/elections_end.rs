@@ -1,6 +1,7 @@
 //! An election ends, although votes are slow or a leader without a quorum is still heard.
 
 use super::harness::{Cluster, timing};
+use crate::ElectionBias;
 use tokio::time::{Instant, sleep};
 use twinsite_model::{NodeId, Profile, Timing};
 
@@ -32,6 +33,22 @@ async fn voters_with_slow_disks_elect_a_leader_and_commit() {
             );
         }
     }
+}
+
+/// Without an order, and with the same timeouts, the two survivors split the first votes.
+#[tokio::test(start_paused = true)]
+async fn candidates_that_stand_at_the_same_time_drift_apart() {
+    let mut cluster =
+        Cluster::start_with(3, |options| options.bias = ElectionBias::Reluctant).await;
+    cluster.propose("before").await;
+    cluster.wait_applied_on_all("before").await;
+    let leader = cluster.leader().await;
+    let term = leader.status().borrow().term;
+
+    cluster.stop(leader.node().0).await;
+
+    let successor = cluster.leader().await;
+    assert!(successor.status().borrow().term > term + 1, "no vote split");
 }
 
 #[tokio::test(start_paused = true)]
