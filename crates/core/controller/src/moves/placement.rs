@@ -7,6 +7,7 @@
 use super::crash_loop;
 use super::difference::{self, Difference};
 use super::owner_state::{self, OwnerState, has_successor};
+use super::provider_calls;
 use super::results;
 use super::rule_result::RuleResult;
 use super::rules::{self, MoveUrgency};
@@ -393,6 +394,11 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
 /// Returns a cause if the owner has been worse than another candidate for long enough.
 fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let difference = difference::due(view, ip)?;
+    let is_from_observers = difference.flaw.evidence.is_from_observers();
+    if is_from_observers && provider_calls::is_on_way_to_owner(view, ip) {
+        return None;
+    }
+
     let name = view.name(owner.node);
     let why = &difference.flaw.why;
     let mut cause = match difference.flaw.evidence {
@@ -402,7 +408,7 @@ fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<C
             format!("{name} holds the address and cannot serve it: {why}"),
         ),
     };
-    if difference.flaw.evidence.is_from_observers() {
+    if is_from_observers {
         cause.evidence.push(released_text::ATTEMPT.to_owned());
     }
 

@@ -10,6 +10,7 @@
 
 use super::next::NextAction;
 use crate::evidence::view::View;
+use crate::evidence::voters::VoterCount;
 use crate::report::{ProviderDigest, ProviderView, RoutingView};
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
@@ -45,19 +46,39 @@ pub(crate) fn task_limit(view: &View<'_>) -> Duration {
 pub(crate) enum ProviderProgress {
     /// The address has no provider.
     NotNeeded,
-    /// The provider has no task, or no node can ask it.
+    /// The provider has ended the move's calls, or no node can ask it.
     Idle,
+    /// The provider has a task, or is about to get the move's first call.
     Working,
 }
 
 pub(crate) fn progress(view: &View<'_>, ip: &FloatingIpSpec) -> ProviderProgress {
     if !ip.provider.needs_calls() {
-        ProviderProgress::NotNeeded
-    } else if route(view, &ip.name) == Route::Unsettled && no_caller_reason(view, ip).is_none() {
+        return ProviderProgress::NotNeeded;
+    }
+
+    // The task of an earlier move may have used up the time of an idle provider.
+    let timeline = &view.leader_term.timeline;
+    let is_uncalled = timeline.last_call_before_step(&ip.name) == Some(last_call(view, &ip.name));
+    let owner = view.owner(&ip.name).map(|owner| owner.node);
+    let has_work = match route(view, &ip.name) {
+        Route::Unsettled => true,
+        Route::To(node) if Some(node) == owner => false,
+        Route::To(_) | Route::Elsewhere => is_uncalled,
+    };
+
+    if has_work && no_caller_reason(view, ip).is_none() {
         ProviderProgress::Working
     } else {
         ProviderProgress::Idle
     }
+}
+
+/// Whether the provider still works on the route to the owner. No probe can reach the owner until
+/// then, and no other call can begin.
+pub(crate) fn is_on_way_to_owner(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
+    let owner = view.owner(&ip.name).map(|owner| owner.node);
+    progress(view, ip) == ProviderProgress::Working && receiver(view, ip) != owner
 }
 
 /// Whether a move has waited so long for its provider that operators must hear of it.
@@ -413,6 +434,13 @@ fn assign_call(
     let mut callers: Vec<_> = routing_reports(view, ip).map(|(node, _)| node).collect();
     let is_any_able = callers.iter().any(|node| !is_unable(view, ip, *node));
     callers.retain(|node| !is_any_able || !is_unable(view, ip, *node));
+
+    // A call of a slow or lossy node may be late, and must then be waited out.
+    let unsound = VoterCount::of(view, view.leader).unsound;
+    let is_sound = |node: &NodeId| !unsound.contains_key(node);
+    if is_any_able && callers.iter().any(is_sound) {
+        callers.retain(is_sound);
+    }
 
     // A move to another owner need not wait for the failure of this one.
     let failed_task = view.leader_term.placement.failed_tasks.get(ip);

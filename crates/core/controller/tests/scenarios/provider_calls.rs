@@ -6,6 +6,7 @@ mod spare;
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
+use twinsite_controller::report::RoundTrip;
 use twinsite_controller::{
     Alarm, Forecast, NoMoveReason, Notice, OperatorAction, ReleaseSource, RoutingView,
 };
@@ -136,6 +137,30 @@ fn calls_rotate_among_nodes_that_reach_the_provider() {
     let callers: std::collections::BTreeSet<_> =
         sent(&cluster)[before..].iter().map(|(by, _)| *by).collect();
     assert!(callers.len() > 1, "{callers:?}");
+}
+
+#[test]
+fn an_unsound_voter_calls_only_if_no_other_node_can() {
+    let mut cluster = routed();
+    cluster.adjust_report = |report| {
+        if report.node == SBG_2 {
+            let slow_disk = RoundTrip::Takes(Duration::from_secs(2));
+            report.round_trips.insert(SBG_2, slow_disk);
+        }
+    };
+    let caller_of_repair = |cluster: &mut Cluster| {
+        cluster.run(Duration::from_secs(1));
+        cluster.provider.to = None;
+        cluster.run_until("the repair", |cluster| cluster.provider.to == Some(GRA_1));
+        sent(cluster).last().unwrap().0
+    };
+
+    for _ in 0..5 {
+        assert_ne!(caller_of_repair(&mut cluster), SBG_2);
+    }
+
+    cluster.provider.bars.extend([GRA_1, GRA_2, SBG_1, WITNESS]);
+    assert_eq!(caller_of_repair(&mut cluster), SBG_2);
 }
 
 /// Nodes of a site that cannot query the provider must still announce the right address.

@@ -13,7 +13,7 @@ use twinsite_model::{
 #[derive(Debug, Clone)]
 pub(crate) struct StateTimeline {
     owners: BTreeMap<FloatingIpName, (Token, BootTime)>,
-    steps: BTreeMap<FloatingIpName, (OperationId, Step, BootTime)>,
+    steps: BTreeMap<FloatingIpName, StepStart>,
     /// Provider call state of each address, and the time of its last change. The state is the
     /// latest call ID and whether a pending call is cancelled.
     provider_calls: BTreeMap<FloatingIpName, (ProviderCallProgress, BootTime)>,
@@ -27,6 +27,15 @@ pub(crate) struct StateTimeline {
     /// Two revisions of the state, at least a lease apart. A node that follows the leader must have
     /// applied the older one.
     revisions: [(BootTime, Revision); 2],
+}
+
+/// The current step of a move, as this leader first saw it.
+#[derive(Debug, Clone, Copy)]
+struct StepStart {
+    operation: OperationId,
+    step: Step,
+    at: BootTime,
+    last_call: ProviderCallId,
 }
 
 type ProviderCallProgress = (ProviderCallId, Option<bool>);
@@ -110,9 +119,15 @@ impl StateTimeline {
         if let Some(operation) = &entry.operation
             && let Some(step) = operation.current()
         {
-            let known = self.steps.get(ip).map(|(id, step, _)| (*id, *step));
+            let known = self.steps.get(ip).map(|it| (it.operation, it.step));
             if known != Some((operation.id, step)) {
-                self.steps.insert(ip.clone(), (operation.id, step, now));
+                let start = StepStart {
+                    operation: operation.id,
+                    step,
+                    at: now,
+                    last_call: entry.last_call,
+                };
+                self.steps.insert(ip.clone(), start);
             }
         } else {
             self.steps.remove(ip);
@@ -137,7 +152,12 @@ impl StateTimeline {
     /// Returns the time at which this leader first saw the current step of an address's move. A new
     /// leader restarts the timer.
     pub(crate) fn step_since(&self, ip: &FloatingIpName) -> Option<BootTime> {
-        self.steps.get(ip).map(|(_, _, at)| *at)
+        self.steps.get(ip).map(|start| start.at)
+    }
+
+    /// Returns the newest provider call at the time of `step_since`.
+    pub(crate) fn last_call_before_step(&self, ip: &FloatingIpName) -> Option<ProviderCallId> {
+        self.steps.get(ip).map(|start| start.last_call)
     }
 
     /// Returns the time at which this leader last saw the provider call state of an address change.

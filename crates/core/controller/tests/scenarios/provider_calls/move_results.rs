@@ -137,6 +137,41 @@ fn the_former_owner_counts_as_a_receiver_after_the_wait_has_ended() {
 }
 
 #[test]
+fn an_owner_is_judged_by_probes_only_after_the_provider_has_ended_its_task() {
+    let mut cluster = routed();
+    cluster.provider.slow = true;
+    cluster.unreachable.insert(SBG_1);
+    begin_move(&mut cluster, SBG_1);
+    cluster.run(150 * PROVIDER_CALL);
+    assert!(cluster.is_settled());
+    assert_eq!(cluster.owner_node(), Some(SBG_1));
+
+    cluster.provider.busy = false;
+    cluster.provider.to = Some(SBG_1);
+    cluster.run_until("the next move", |it| it.owner_node() != Some(SBG_1));
+}
+
+#[test]
+fn a_move_that_has_waited_for_an_earlier_task_also_waits_for_its_own() {
+    let mut cluster = routed();
+    cluster.provider.slow = true;
+    begin_move(&mut cluster, SBG_1);
+    cluster.run(SECOND);
+    cluster.silent.insert(SBG_1);
+    cluster.run(20 * PROVIDER_CALL);
+
+    cluster.provider.busy = false;
+    cluster.provider.to = Some(SBG_1);
+    cluster.run(20 * PROVIDER_CALL);
+    assert!(cluster.provider.busy, "the second call was made");
+    assert_eq!(cluster.step(), Some(Step::Observe));
+
+    cluster.provider.busy = false;
+    cluster.provider.to = cluster.owner_node();
+    assert_eq!(finish_move(&mut cluster), Outcome::Verified);
+}
+
+#[test]
 fn a_move_waits_for_packets_that_lag_behind_the_api() {
     let mut cluster = routed();
     cluster.provider.packets = PacketWay::To(GRA_1);
