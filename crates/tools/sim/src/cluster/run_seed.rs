@@ -709,9 +709,13 @@ impl SimulationRun {
                 self.nodes[node].kill(Duration::ZERO);
             }
 
+            // The survivor of a disaster starts later, and must be repaired by then.
+            if let Some(managed) = &self.managed {
+                managed.thaw(node);
+            }
+
             if self.disaster.allows(node) {
                 if let Some(managed) = &mut self.managed {
-                    managed.thaw(node);
                     managed.start(node);
                 }
                 if self.nodes[node].process.is_none() {

@@ -56,6 +56,7 @@ impl SimulationRun {
         self.log_problem(&rafts)
             .or_else(|| self.verdict_problem(&state))
             .or_else(|| {
+                // A spare may be in a rehearsal, or wait for the next one after a failure.
                 self.addresses
                     .all()
                     .filter(|ip| !state.is_spare(ip))

@@ -72,7 +72,7 @@ impl SimulationRun {
         owner: usize,
         stated: Duration,
     ) -> Option<String> {
-        let limit = self.takeover_limit(stated);
+        let limit = self.takeover_limit(ip, stated);
         self.run_until(limit, |run| {
             run.reached_node(ip).is_some_and(|node| node != owner)
         });
@@ -100,9 +100,15 @@ impl SimulationRun {
     }
 
     /// Adds the delays that no node measures to a stated time: of clocks, kernels and sound disks.
-    fn takeover_limit(&self, stated: Duration) -> TrueTime {
+    /// A provider may also take longer than it did for the measured move.
+    fn takeover_limit(&self, ip: &FloatingIpName, stated: Duration) -> TrueTime {
         let by_slowest_clock = self.plan.spec.timing().outlast(stated);
-        nanos(by_slowest_clock + 4 * self.plan.pace.rule_max + 8 * self.plan.disk.sync_max)
+        let mut limit =
+            by_slowest_clock + 4 * self.plan.pace.rule_max + 8 * self.plan.disk.sync_max;
+        if self.provider.routes(ip) {
+            limit += self.plan.behaviour.spread();
+        }
+        nanos(limit)
     }
 
     /// Returns the last promise, if every poll finds one.

@@ -18,7 +18,7 @@ use twinsite_model::spec::{Failback, FloatingIpSpec, HumanDuration};
 use twinsite_model::{DisabledRule, Format, Profile, Timing};
 
 /// One seed in this many has such a run.
-const SEEDS_PER_RUN: u64 = 5;
+const SEEDS_PER_RUN: u64 = 3;
 const PROVIDER_CALL: Duration = Duration::from_secs(1);
 /// The interval at which the service is sampled.
 const SAMPLE: TrueTime = 10 * MS;

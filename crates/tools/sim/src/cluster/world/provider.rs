@@ -55,6 +55,11 @@ impl ProviderBehaviour {
         restless: 0,
         twice: 0,
     };
+
+    /// Returns by how much the time from a call until the new route varies.
+    pub(crate) fn spread(&self) -> Duration {
+        self.connect_max + self.way_max + self.task_max.saturating_sub(self.task_min)
+    }
 }
 
 /// Maximum time for the provider's staff to end a hung task.
