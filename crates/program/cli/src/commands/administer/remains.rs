@@ -223,6 +223,25 @@ mod tests {
     "#;
 
     #[test]
+    fn a_former_owner_is_named_while_clients_may_arrive_there() {
+        let spec: ClusterSpec = toml::from_str(SPEC).unwrap();
+        let mut response = v1::GetStateResponse::default();
+        let health = response.health.get_or_insert_default();
+        health.truths.push(v1::FloatingIpTruth {
+            floating_ip: "public".to_owned(),
+            receivers: vec![1],
+            ..v1::FloatingIpTruth::default()
+        });
+
+        let is_named = |node| {
+            let lines = NodeRemains::of(&response, &spec, NodeId(node), "host").lines();
+            lines[0].starts_with("the clients of public may still arrive at host")
+        };
+        assert!(is_named(1));
+        assert!(!is_named(3));
+    }
+
+    #[test]
     fn a_serving_node_leaves_more_than_a_witness() {
         let spec: ClusterSpec = toml::from_str(SPEC).unwrap();
         let owner = Some(v1::Owner {
