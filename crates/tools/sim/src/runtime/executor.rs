@@ -407,6 +407,14 @@ impl Executor {
         })
     }
 
+    /// Calls a function that reads the time, with the clocks of a process.
+    pub(crate) fn on_clocks_of<T>(process: ProcessId, read: impl FnOnce() -> T) -> T {
+        let caller = with(|state| std::mem::replace(&mut state.current, process));
+        let result = read();
+        with(|state| state.current = caller);
+        result
+    }
+
     /// Returns a machine's boot clock, or `None` while the machine is stopped.
     pub(crate) fn boot(machine: MachineId) -> Option<BootTime> {
         with(|state| {

@@ -3,6 +3,7 @@
 
 use crate::clock::{MS, TrueTime, nanos};
 use crate::cluster::run_seed::SimulationRun;
+use crate::cluster::world::node::Node;
 use crate::runtime::{Executor, Raft, SimRuntime, spawn};
 use crate::violation::Rule;
 use parking_lot::Mutex;
@@ -84,12 +85,8 @@ impl SimulationRun {
     /// within the time of the liveness rule.
     fn watch_quorum(&mut self, ip: &FloatingIpName) -> Option<String> {
         let timing = self.plan.spec.timing();
-        let works = |run: &Self| {
-            let has_quorum =
-                |raft: &Raft| raft.quorum_ack_age().is_some_and(|age| age < timing.lease);
-            let mut nodes = run.nodes.iter();
-            nodes.any(|node| node.peek(has_quorum) == Some(true)) && run.reached_node(ip).is_some()
-        };
+        let has_quorum = |node: &Node| quorum_ack_age(node).is_some_and(|age| age < timing.lease);
+        let works = |run: &Self| run.nodes.iter().any(has_quorum) && run.reached_node(ip).is_some();
 
         // Leases and confirmations from before the loss must have ended.
         let outdated = nanos(timing.wait());
@@ -157,6 +154,11 @@ impl SimulationRun {
         self.run_with_requests(Executor::now() + POLL_INTERVAL);
         response.lock().take()
     }
+}
+
+/// Returns the age of a leader's newest confirmation, on its own clock.
+fn quorum_ack_age(node: &Node) -> Option<Duration> {
+    Executor::on_clocks_of(node.process?, || node.peek(Raft::quorum_ack_age))?
 }
 
 #[cfg(test)]

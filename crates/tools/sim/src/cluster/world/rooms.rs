@@ -283,8 +283,9 @@ impl SimClients {
     }
 
     fn some_room(&mut self) -> RoomKey {
-        let over =
-            u8::try_from(Executor::now() / ROOM_LASTS).unwrap_or(u8::MAX - FIRST_ROOM - ROOMS);
+        // A long run stays with the last rooms.
+        let over = u8::try_from(Executor::now() / ROOM_LASTS).unwrap_or(u8::MAX);
+        let over = over.min(u8::MAX - FIRST_ROOM - ROOMS);
         // Sometimes a client returns to an old room.
         let first = if self.random.u32(..4) == 0 { 0 } else { over };
         RoomKey([FIRST_ROOM + self.random.u8(first..over + ROOMS); 16])
