@@ -228,6 +228,11 @@ impl Redis {
         }
     }
 
+    /// Returns the node whose links lead to the primary server.
+    pub(super) fn host(&self) -> NodeId {
+        self.server().beside[0]
+    }
+
     fn server(&self) -> MutexGuard<'_, Server> {
         self.server.lock()
     }
@@ -305,7 +310,7 @@ impl Redis {
 
     /// Draws the delay of a message to or from the server; `None` if it is lost.
     fn draw_delay(&self, node: NodeId, there: bool) -> Option<Duration> {
-        let redis = self.server().beside[0];
+        let redis = self.host();
         if there {
             self.net.draw_delay(node, redis)
         } else {

@@ -186,6 +186,15 @@ impl EntranceRun {
             return;
         }
 
+        // An external Redis does not follow the active site. Beyond the cut, it leaves the first
+        // entrance no better than the second, so the second may stay open.
+        let redis = self.cluster.meetings.redis.as_ref();
+        let redis_node = redis.and_then(|redis| spec.node(redis.host()));
+        if redis_node.is_some_and(|node| node.site == *standby) {
+            self.wait(self.long_delay + ALLOWANCE, Self::is_closed);
+            return;
+        }
+
         let is_mended = |run: &Self| {
             let state = run.cluster.leader_state();
             let beyond = state

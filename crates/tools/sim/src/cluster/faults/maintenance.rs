@@ -220,6 +220,8 @@ impl MaintenanceRun {
         for number in 0..moves {
             self.request_switchover(ip);
             if !self.wait(self.patience, |run| run.operation(ip).is_some()) {
+                // No later episode would wait for the slow task.
+                self.cluster.provider.cancel_slow_down();
                 return;
             }
 

@@ -207,6 +207,10 @@ impl SimProvider {
         self.state().next_task = Some(task);
     }
 
+    pub(crate) fn cancel_slow_down(&self) {
+        self.state().next_task = None;
+    }
+
     /// Sets the nodes that cannot reach the provider.
     pub(crate) fn set_away_from(&self, nodes: BTreeSet<NodeId>) {
         self.state().away_from = nodes;
