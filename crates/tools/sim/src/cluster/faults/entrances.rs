@@ -190,9 +190,10 @@ impl EntranceRun {
         // entrance no better than the second, so the second may stay open.
         let redis = self.cluster.meetings.redis.as_ref();
         let redis_node = redis.and_then(|redis| spec.node(redis.host()));
-        if redis_node.is_some_and(|node| node.site == *standby) {
-            self.wait(self.long_delay + ALLOWANCE, Self::is_closed);
-            return;
+        let may_stay_open = redis_node.is_some_and(|node| node.site == *standby);
+        let limit = self.long_delay + ALLOWANCE;
+        if may_stay_open {
+            self.wait(limit, Self::is_closed);
         }
 
         let is_mended = |run: &Self| {
@@ -200,10 +201,16 @@ impl EntranceRun {
             let beyond = state
                 .as_ref()
                 .map(|state| state.upstreams_at(standby, Verdict::Healthy).count());
-            run.is_closed() && beyond == Some(0) && run.moves() == moves
+
+            // An open entrance still has clients for the rooms at its site.
+            let is_right = if run.is_closed() {
+                beyond == Some(0)
+            } else {
+                may_stay_open
+            };
+            is_right && run.moves() == moves
         };
 
-        let limit = self.long_delay + ALLOWANCE;
         if !self.expect(
             Rule::CutEntranceCloses,
             limit,
@@ -213,7 +220,8 @@ impl EntranceRun {
             return;
         }
 
-        self.cluster.count("entrances that closed in a cut", 1);
+        self.cluster
+            .count("entrances that closed in a cut", self.is_closed().into());
         let is_open = |run: &Self| !run.is_closed();
 
         match self.cluster.random.u32(..12) {
