@@ -13,8 +13,8 @@ use std::process::Command;
 const DEBIAN: &str = "bookworm";
 /// Packages beyond the essential ones: a service manager, the tool that lists and clears kernel
 /// rules, and Ansible's dependencies; Redis without its service, and an HTTPS client; the login of
-/// `twinsite deploy`.
-const DEBIAN_PACKAGES: [&str; 10] = [
+/// `twinsite deploy`; the tools that every server has.
+const DEBIAN_PACKAGES: [&str; 12] = [
     "systemd",
     "systemd-sysv",
     "ca-certificates",
@@ -25,12 +25,16 @@ const DEBIAN_PACKAGES: [&str; 10] = [
     "curl",
     "openssh-server",
     "sudo",
+    "iproute2",
+    "dbus",
 ];
 /// Gives the root a package source of its own, because the tests' hosts have no internet.
 const LOCAL_SOURCE_HOOK: &str = r#"--customize-hook=set -e
-mkdir "$1/srv/packages"
+mkdir -p "$1/srv/packages/partial"
 cd "$1/srv/packages"
-APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get download redis-server
+APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install --yes --download-only --no-install-recommends \
+  -o Dir::Cache::archives="$PWD" -o Dir::State::status="$1/var/lib/dpkg/status" \
+  redis-server ufw firewalld
 dpkg-scanpackages . > Packages"#;
 
 /// Something that a test needs besides Rust and the program.
