@@ -1,5 +1,6 @@
-# One host of a cluster: its node and its guardian. /etc/twinsite holds the same files as without containers (HA_SETUP.md).
-# Start with `docker compose up --detach`. To stop, run `docker compose stop node`, then the same for `guardian`.
+# One host of a cluster, for Docker or podman. /etc/twinsite holds the same files as without containers (HA_SETUP.md).
+# Start with `docker compose up --detach`. If node.toml has [redis], put `--profile redis` before `up`.
+# To stop, run `docker compose stop node`, and then `docker compose --profile redis stop`.
 
 x-host: &host
   image: twinsite
@@ -18,8 +19,12 @@ x-host: &host
     - /var/lib/twinsite:/var/lib/twinsite
     # Meeting instances read their announced address here.
     - /run/twinsite/announced:/run/twinsite/announced
+    # For the Redis endpoint's Unix socket, if node.toml names one.
+    - /run/twinsite-redis:/run/twinsite-redis
   logging:
-    driver: local
+    driver: json-file
+    options:
+      max-size: 50m
 
 services:
   guardian:
@@ -43,3 +48,12 @@ services:
       nofile: 65536
     # Time to hand over clients and floating IPs.
     stop_grace_period: 45s
+
+  # The Redis of the local programs, at the host's loopback address. It keeps their connections through a failover.
+  redis-endpoint:
+    <<: *host
+    profiles: [redis]
+    command: [redis-endpoint, --config, /etc/twinsite/node.toml, --log, json]
+    oom_score_adj: -500
+    ulimits:
+      nofile: 65536

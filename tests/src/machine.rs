@@ -11,9 +11,20 @@ use std::time::{Duration, Instant};
 const SOON: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A booted container. Its changes are discarded when it stops.
+/// Runs systemd-nspawn, and again after each reboot, which is its exit code 133. The arguments are
+/// the unmodified root, an empty folder for the changes to it, and the options.
+const SUPERVISOR: &str = r#"root=$1 disk=$2; shift 2
+mount -t tmpfs none "$disk"
+cd "$disk"
+mkdir changes work root
+mount -t overlay none -o "lowerdir=$root,upperdir=changes,workdir=work" root
+while systemd-nspawn --directory root "$@" && exit; [ $? = 133 ]; do :; done"#;
+
+/// A booted container. Its changes outlast a reboot, and are discarded when it stops.
 pub struct DebianContainer {
+    /// The shell that runs [`SUPERVISOR`].
     container: Child,
+    log_path: PathBuf,
     init: u32,
     control_groups: Vec<PathBuf>,
 }
@@ -38,12 +49,13 @@ impl DebianContainer {
         let enter = control_groups
             .iter()
             .map(|group| format!("echo $$ > '{}/cgroup.procs'", group.display()));
-        let script: Vec<_> = enter
-            .chain(["exec systemd-nspawn \"$@\"".to_owned()])
-            .collect();
+        let script: Vec<_> = enter.chain([SUPERVISOR.to_owned()]).collect();
+        let disk = log_path.with_extension("disk");
+        fs::create_dir_all(&disk).unwrap_or_else(|error| panic!("{error}"));
 
-        let mut command = Command::new("sh");
-        command.args(["-ec", &script.join("\n"), "sh"]);
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-ec", &script.join("\n"), "sh"]);
+        command.arg(root).arg(disk);
         command.args([
             "--register=no",
             "--keep-unit",
@@ -52,15 +64,11 @@ impl DebianContainer {
             "--boot",
         ]);
 
-        // The root stays unmodified, and the container has an isolated network.
-        command.args(["--volatile=overlay", "--private-network"]);
+        command.args(["--private-network", "--link-journal=no"]);
         command.arg(format!("--hostname={name}"));
         command.arg(format!("--machine=twinsite-{}-{name}", std::process::id()));
         command.arg("--capability=CAP_IPC_LOCK,CAP_NET_ADMIN");
-        command
-            .arg("--directory")
-            .arg(root)
-            .arg(format!("--bind-ro={}:/mnt", shared.display()));
+        command.arg(format!("--bind-ro={}:/mnt:norbind", shared.display()));
 
         let error = log.try_clone().unwrap_or_else(|error| panic!("{error}"));
         command.stdin(Stdio::null()).stdout(log).stderr(error);
@@ -69,30 +77,48 @@ impl DebianContainer {
             .unwrap_or_else(|error| panic!("systemd-nspawn: {error}"));
         let mut this = Self {
             container,
+            log_path,
             init: 0,
             control_groups,
         };
+        this.wait_for_boot();
+        this
+    }
 
-        let deadline = Instant::now() + SOON;
+    /// Reboots the container, and waits for the boot to finish. It then has an empty network.
+    ///
+    /// # Panics
+    /// If it times out.
+    pub fn reboot(&mut self) {
+        // The shutdown may end this command.
+        self.run("systemctl reboot");
+        self.wait_for_boot();
+    }
+
+    /// Waits until another init process than the known one has started all services.
+    fn wait_for_boot(&mut self) {
+        let former = self.init;
+        let deadline = Instant::now() + 2 * SOON;
         loop {
-            if let Some(init) = first_process(this.container.id()) {
-                this.init = init;
-                let output = this.run("systemctl is-system-running --wait");
+            let nspawn = first_child(self.container.id());
+            if let Some(init) = nspawn.and_then(first_process).filter(|it| *it != former) {
+                self.init = init;
+                let output = self.run("systemctl is-system-running --wait");
                 if ["running", "degraded"].contains(&output.out.trim()) {
                     // On a real host, udev sets this mode. A mounted file would belong to this
                     // machine.
-                    this.must(
+                    self.must(
                         "grep --quiet ' /dev/net/tun ' /proc/self/mounts || chmod 666 /dev/net/tun",
                     );
-                    return this;
+                    return;
                 }
             }
 
-            let ended = this
+            let ended = self
                 .container
                 .try_wait()
                 .unwrap_or_else(|error| panic!("{error}"));
-            let boot = || fs::read_to_string(&log_path).unwrap_or_default();
+            let boot = || fs::read_to_string(&self.log_path).unwrap_or_default();
             assert!(
                 ended.is_none() && Instant::now() < deadline,
                 "it does not boot ({ended:?}): {}",
@@ -182,11 +208,15 @@ impl DebianContainer {
 impl Drop for DebianContainer {
     fn drop(&mut self) {
         // systemd-nspawn shuts the container down and discards its changes.
-        let pid = Pid::from_child(&self.container);
-        kill_process(pid, Signal::TERM).ok(); // an error means that it has already exited
+        let nspawn = first_child(self.container.id());
+        let nspawn = nspawn.and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
+        let signal = |signal| nspawn.map(|pid| kill_process(pid, signal));
+
+        signal(Signal::TERM); // an error means that it has already exited
         let deadline = Instant::now() + SOON;
         while matches!(self.container.try_wait(), Ok(None)) {
             if Instant::now() > deadline {
+                signal(Signal::KILL);
                 self.container.kill().ok();
             }
             std::thread::sleep(PAUSE);
@@ -236,12 +266,15 @@ fn remove_control_group(group: &Path) {
     fs::remove_dir(group).ok(); // an empty group that stays does no harm
 }
 
+fn first_child(parent: u32) -> Option<u32> {
+    let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).ok()?;
+    children.split_whitespace().next()?.parse().ok()
+}
+
 /// Returns the init process of the container that `supervisor` runs. Never returns a process that
 /// is still in the host's namespaces, because commands run there would change the host.
 fn first_process(supervisor: u32) -> Option<u32> {
-    let children =
-        fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children")).ok()?;
-    let child = children.split_whitespace().next()?.parse().ok()?;
+    let child = first_child(supervisor)?;
     let status = fs::read_to_string(format!("/proc/{child}/status")).ok()?;
     let numbers = status
         .lines()

@@ -4,7 +4,9 @@
 
 mod deploy;
 mod field;
+mod hosts;
 mod tutorial;
+mod upgrade;
 
 use field::{DESK, FLOATING, Field};
 use serde_json::Value;
@@ -132,16 +134,18 @@ impl Operator {
             self.field.type_in(copy);
         }
         self.hosts.keys().for_each(|name| self.start(name));
-        self.load_firewalls(None);
+        self.hosts.values().for_each(|it| self.load_firewalls(it));
     }
 
-    /// Loads the firewall of each host, once that host knows of the new one.
-    fn load_firewalls(&self, new: Option<&str>) {
+    /// Enables the firewall of a host, and waits until the rules of all hosts admit that host.
+    fn load_firewalls(&self, new: &str) {
+        self.field.host(new).must(line("twinsite-firewall"));
+
+        let pattern = new.replace('.', "\\.");
         for address in self.hosts.values() {
-            let load = line("twinsite-firewall");
-            let known = new.unwrap_or(address).replace('.', "\\.");
             self.field.host(address).wait(&format!(
-                "{load} && nft list set inet twinsite_host nodes4 | grep -qw '{known}'"
+                "! systemctl is-active twinsite-firewall || \
+                 nft list set inet twinsite_host nodes4 | grep -qw '{pattern}'"
             ));
         }
     }
@@ -182,30 +186,7 @@ impl Operator {
         self.field.invite(&command, address);
         self.start(name);
 
-        // The other hosts' firewalls still drop the new address.
-        let advice = format!("{name} has no vote yet");
-        let is_learner = |node: &Value| node["name"] == name && node["votes"] == false;
-        retry("the advice about the firewall", SOON, || {
-            let output = self.field.host(address).run(&format!(
-                "sed 's/^endpoints.*/endpoints = [\"{address}:7101\"]/' \
-                 /etc/twinsite/client.toml > /etc/twinsite/own.toml; twinsite check --all \
-                 --client /etc/twinsite/own.toml; rm /etc/twinsite/own.toml"
-            ));
-            output
-                .out
-                .contains(&advice)
-                .then_some(())
-                .ok_or(output.out + &output.err)
-        });
-
-        assert!(
-            self.status()["nodes"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .any(is_learner)
-        );
-        self.load_firewalls(Some(address));
+        self.load_firewalls(address);
     }
 
     fn replace(&mut self, name: &'static str, address: &'static str) {
@@ -214,7 +195,7 @@ impl Operator {
         self.field
             .invite(&format!("{command} --address {address}"), address);
         self.start(name);
-        self.load_firewalls(Some(address));
+        self.load_firewalls(address);
     }
 
     fn expect_message(&self, since: usize, about: &str, from: &str) {

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 use twinsite_model::{ClusterName, NodeId, Role};
 use twinsite_pki::CertificateAuthority;
-use twinsite_tests::{DebianContainer, program, run_command, run_command_within, skip};
+use twinsite_tests::{DebianContainer, program, require, run_command, run_command_within, skip};
 
 /// A cluster of one node, with the names of the example's `node.toml`.
 const CLUSTER: &str = r#"
@@ -236,6 +236,25 @@ fn the_image_runs_the_demo() {
     ]);
     buildah(&["from", "--pull-never", "--name=demo", "localhost/twinsite"]);
     buildah(&["run", "demo", "sh", "-c", DEMO]);
+}
+
+#[test]
+fn three_hosts_in_containers_fail_over() {
+    let Some(root) = DebianContainer::root() else {
+        return skip("it needs a Debian root; `cargo xtask accept packages` makes one, as root");
+    };
+    let tools = ["podman", "docker-compose", "runc", "redis-server", "jq"];
+    if tools.iter().any(|tool| require(tool).is_none()) {
+        return;
+    }
+
+    let folder = tempfile::tempdir().unwrap();
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/containers/failover.sh");
+    let mut command = Command::new(script);
+    command.arg(root).arg(pack(folder.path())).arg(program());
+
+    let output = run_command_within(command, Duration::from_mins(6));
+    assert!(output.out.ends_with("passed\n"), "{output:?}");
 }
 
 fn runs_the_demo_without_the_tools(machine: &DebianContainer) {

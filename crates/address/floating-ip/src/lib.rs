@@ -28,8 +28,8 @@ pub use netlink::{
     tickle_clients,
 };
 pub use netlink::{
-    HandshakeHold, IceCheck, IceCheckReader, RelayDevice, client_path, is_virtual_machine,
-    last_ack_age, open_connections, probe_client, relay_obstacle,
+    HandshakeHold, IceCheck, IceCheckReader, RelayDevice, RuleComments, client_path,
+    is_virtual_machine, last_ack_age, open_connections, probe_client, relay_obstacle,
 };
 pub use provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,

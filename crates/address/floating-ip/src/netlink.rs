@@ -46,6 +46,7 @@ pub use inspect::open_connections::{
 pub use inspect::preflight::{
     ExpectedHolder, HostFinding, is_virtual_machine, obstacle, preflight_check,
 };
+pub use inspect::rule_comments::RuleComments;
 pub use neighbours::tickle::tickle_clients;
 pub use relay::{HandshakeHold, RelayDevice, probe_client, relay_obstacle};
 pub use reply_routes::{ReplyRoute, route_replies};

@@ -305,7 +305,7 @@ pub struct Drain {
     pub since_ms: u64,
     #[prost(string, tag = "2")]
     pub by: ::prost::alloc::string::String,
-    /// Time by which the upstream should be empty; 0 if the operator set none.
+    /// Time at which the remaining connections end, if another upstream can take them; 0 if the operator set none.
     #[prost(uint64, tag = "3")]
     pub deadline_ms: u64,
 }
@@ -1561,6 +1561,10 @@ pub struct ClusterHealth {
     /// node that knows of no quorum.
     #[prost(message, repeated, tag = "17")]
     pub problems: ::prost::alloc::vec::Vec<Problem>,
+    /// After an upgrade by `twinsite deploy`: the time until which the cluster keeps its format, unless
+    /// `FinishUpgrade` is called. Only the leader sets it.
+    #[prost(uint64, optional, tag = "18")]
+    pub format_held_until_ms: ::core::option::Option<u64>,
 }
 /// A cause, with all that follows from it. Its wording may change. Commands stand between backticks.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4749,6 +4753,19 @@ pub struct RehearseResponse {
     pub revision: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FinishUpgradeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub mutation: ::core::option::Option<Mutation>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishUpgradeResponse {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The cluster's format after the call.
+    #[prost(uint32, tag = "2")]
+    pub format: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetEntranceRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -5312,6 +5329,33 @@ pub mod maintenance_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.MaintenanceService", "ListSpecs"));
             self.inner.unary(req, path, codec).await
         }
+        /// Switches to the newest format now. No older version can run afterwards. Every node must have the new version.
+        pub async fn finish_upgrade(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinishUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinishUpgradeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MaintenanceService/FinishUpgrade",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("twinsite.v1.MaintenanceService", "FinishUpgrade"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5413,6 +5457,14 @@ pub mod maintenance_service_server {
             request: tonic::Request<super::ListSpecsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListSpecsResponse>,
+            tonic::Status,
+        >;
+        /// Switches to the newest format now. No older version can run afterwards. Every node must have the new version.
+        async fn finish_upgrade(
+            &self,
+            request: tonic::Request<super::FinishUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinishUpgradeResponse>,
             tonic::Status,
         >;
     }
@@ -6036,6 +6088,52 @@ pub mod maintenance_service_server {
                     };
                     Box::pin(fut)
                 }
+                "/twinsite.v1.MaintenanceService/FinishUpgrade" => {
+                    #[allow(non_camel_case_types)]
+                    struct FinishUpgradeSvc<T: MaintenanceService>(pub Arc<T>);
+                    impl<
+                        T: MaintenanceService,
+                    > tonic::server::UnaryService<super::FinishUpgradeRequest>
+                    for FinishUpgradeSvc<T> {
+                        type Response = super::FinishUpgradeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FinishUpgradeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MaintenanceService>::finish_upgrade(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FinishUpgradeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -6434,6 +6532,9 @@ pub struct HostCheck {
     /// Absent if the node's version does not measure them.
     #[prost(message, optional, tag = "15")]
     pub margins: ::core::option::Option<TimingMargins>,
+    /// The parts of `spec_json` that this host would not follow by itself, one line each.
+    #[prost(string, repeated, tag = "16")]
+    pub not_followed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The result of a test notification.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -34,7 +34,7 @@ pub(crate) fn differences(spec: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<S
         let mut add = |what: String| lines.push(format!("{} {what}", node.name));
         if let Some(usual) = version.filter(|usual| **usual != check.version) {
             add(format!(
-                "runs version {}, and other hosts run {usual}; finish the upgrade",
+                "runs version {}, and other hosts run {usual}; give all hosts one version",
                 check.version
             ));
         }
@@ -172,6 +172,14 @@ pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> V
             ))
         });
     upstreams.chain(peers).collect()
+}
+
+/// Returns a line for each part of a change that a host would not follow by itself.
+pub(crate) fn not_followed(checks: &[v1::HostCheck]) -> impl Iterator<Item = String> {
+    checks.iter().flat_map(|check| {
+        let lines = check.not_followed.iter();
+        lines.map(|line| format!("{} {line}", check.node_name))
+    })
 }
 
 /// Returns a line for each port that a floating IP would lose. No probe misses such a port, so a

@@ -468,7 +468,8 @@ fn proposal(
     };
 
     let required = proposal.required_format();
-    if required > state.format {
+    let raises_format = matches!(proposal.command, Command::RaiseFormat { .. });
+    if required > state.format && !raises_format {
         Err(Refusal::FormatTooNew(required))
     } else {
         Ok(proposal)

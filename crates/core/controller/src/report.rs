@@ -60,6 +60,9 @@ pub struct NodeReport {
     pub seq: u64,
     /// The newest format that the node can read.
     pub format_max: Format,
+    /// The time until which the host asks the leader to keep the format, so that the previous
+    /// version can return.
+    pub format_held_until: Option<WallTime>,
     /// The program's version, for display.
     pub version: String,
     /// Revision of the node's state, which shows whether it has caught up.
@@ -375,6 +378,7 @@ impl NodeReport {
             incarnation,
             seq,
             format_max: Format::NEWEST,
+            format_held_until: None,
             version: String::new(),
             applied: Revision(0),
             writers_followed: Revision(0),

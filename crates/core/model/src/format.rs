@@ -63,4 +63,11 @@ impl Format {
     pub const MOVE_RESULTS: Self = Self(19);
     /// The newest format that this program reads and writes.
     pub const NEWEST: Self = Self::MOVE_RESULTS;
+
+    /// Returns the newest format that a version of the program reads: 18 for `0.18.2`. Returns
+    /// `None` for a version whose number does not tell.
+    pub fn of_version(version: &str) -> Option<Self> {
+        let (minor, _) = version.strip_prefix("0.")?.split_once('.')?;
+        Some(Self(minor.parse().ok()?)).filter(|format| *format >= Self::FOUNDING)
+    }
 }

@@ -146,6 +146,9 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Rehearse(arguments) => {
             at_cluster(&arguments.client, operate::rehearse::rehearse(&arguments))
         }
+        CliCommand::Upgrade(command) => {
+            at_cluster(command.client(), administer::upgrade::run(&command))
+        }
         CliCommand::Breaker(command) => {
             at_cluster(command.client(), operate::automation::breaker(&command))
         }

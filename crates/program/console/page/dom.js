@@ -44,7 +44,11 @@ function fact({ severity, text }) {
 const withCommands = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
 
 const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
-const clock = (ms) => h("time", { datetime: new Date(ms).toISOString() }, new Date(ms).toLocaleString([], { dateStyle: "short", timeStyle: "medium" }));
+// Times are in UTC, as in the terminal and in the notifications.
+function clock(ms) {
+  const datetime = new Date(ms).toISOString();
+  return h("time", { datetime }, `${datetime.slice(0, 10)} ${datetime.slice(11, 19)} UTC`);
+}
 
 function duration(ms) {
   if (ms >= 7200000) return `${Math.round(ms / 3600000)} h`;

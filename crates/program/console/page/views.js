@@ -47,8 +47,12 @@ function addressView(address, index) {
     !address.is_fixed && (address.moving ? button("Abort the move…", "abort", address.name, null, "move") : button("Switch over…", "switchover", address.name, null, "move")),
     index === 0 && (page.overview.is_paused ? button("Resume…", "resume") : button("Pause…", "pause")),
   ]);
+  // The reasons against a failover must not outshout the problem that causes them.
+  const [verdict, reasons] = address.failover.severity === "good" ? [address.failover.text] : address.failover.text.split(/: (.*)/s);
+  const failover = h("div", {}, h("dt", {}, "Failover"), h("dd", {}, fact({ ...address.failover, text: verdict })),
+    reasons && h("dd", { class: "reasons" }, withCommands(reasons)));
   return section(`${address.name} · ${address.address}${address.joins ? ` · second entrance to ${address.joins}` : ""}`,
-    h("dl", { class: "facts" }, item("Owner", address.owner), item("Served, as seen from outside", address.served), item("Failover", address.failover)),
+    h("dl", { class: "facts" }, item("Owner", address.owner), item("Served, as seen from outside", address.served), failover),
     address.spare && h("dl", { class: "facts" },
       h("div", {}, h("dt", {}, `Rehearsals: the spare ${address.spare}`), ...address.rehearsals.map((it) => h("dd", {}, fact(it))))),
     // Without a quorum, the running outage is not recorded yet.
@@ -107,7 +111,8 @@ function mapView({ sites, links, addresses }) {
     const isServed = owned.length > 0 && owned.every((address) => address.served.severity === "good");
     const isBroken = isDown || owned.some((address) => address.served.severity === "critical");
     const held = owned.length > 1 ? `${owned.length} floating IPs` : owned[0]?.address.length > 18 ? owned[0].name : owned[0]?.address;
-    const caption = isDown ? "down" : isBroken ? "does not serve" : (held ?? (serves(site) ? "standby" : site.nodes.length > 0 ? "witness" : ""));
+    const standby = site.lacks_upstream ? "no upstream" : "standby";
+    const caption = isDown ? "down" : isBroken ? "does not serve" : (held ?? (serves(site) ? standby : site.nodes.length > 0 ? "witness" : ""));
     const state = isBroken ? "broken" : isServed && "owner";
     return h("g", {}, h("rect", { class: state, x: x - BOX.width / 2, y: y - BOX.height / 2, rx: 9, ...BOX }),
       h("text", { class: "name", x, y: y - 16 }, site.name), site.nodes.map(dot), h("text", { class: state, x, y: y + 28 }, caption));

@@ -4,6 +4,8 @@ pub mod certificate_status;
 pub mod checksum_file;
 pub mod config;
 pub mod exclusions_file;
+pub mod firewall;
+pub mod format_hold;
 pub mod founding;
 pub mod identity;
 pub mod known_spec;

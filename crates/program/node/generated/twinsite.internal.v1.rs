@@ -106,6 +106,9 @@ pub struct ReportRequest {
     /// Further results for the links to the voters.
     #[prost(message, repeated, tag = "58")]
     pub links: ::prost::alloc::vec::Vec<ReportedLink>,
+    /// The time until which the host asks the leader to keep the format, in milliseconds since 1970.
+    #[prost(uint64, optional, tag = "59")]
+    pub format_held_until_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedLink {
@@ -813,6 +816,12 @@ pub struct OpenAlarm {
     /// Whether the message about its end is on its way.
     #[prost(bool, tag = "4")]
     pub is_ending: bool,
+    /// Whether every target has got the message with this title, so that no leader repeats it.
+    #[prost(bool, tag = "5")]
+    pub is_delivered: bool,
+    /// The name of the alarm whose message has told people of this one; empty if it had its own.
+    #[prost(string, tag = "6")]
+    pub part_of: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExchangeAlarmsRequest {
@@ -822,11 +831,16 @@ pub struct ExchangeAlarmsRequest {
     /// Empty after the first response in this term.
     #[prost(message, repeated, tag = "2")]
     pub alarms: ::prost::alloc::vec::Vec<OpenAlarm>,
+    /// The keys of the recent outages of which a message has told.
+    #[prost(string, repeated, tag = "3")]
+    pub reported_outages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExchangeAlarmsResponse {
     #[prost(message, repeated, tag = "1")]
     pub alarms: ::prost::alloc::vec::Vec<OpenAlarm>,
+    #[prost(string, repeated, tag = "2")]
+    pub reported_outages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTargetsRequest {}

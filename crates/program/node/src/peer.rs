@@ -21,7 +21,7 @@ mod server;
 pub(crate) mod tests;
 mod wire;
 
-pub use alarms::OpenAlarm;
+pub use alarms::{OpenAlarm, SentMessages};
 pub use certificates::{CertificateDeps, CertificateStatus, on_store};
 pub use client::{PeerClient, PeerError, PingResult};
 pub use drill_wire::{DrillStartRequest, EndedDrill};

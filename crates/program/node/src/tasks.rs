@@ -9,6 +9,7 @@
 //! | `reconcile` | gives the replicated state to the local components |
 //! | `incarnation`, `founding` | this node's incarnation; the start of a founder |
 //! | `exclusions` | this node's own removal; the exclusions for the host's other processes |
+//! | `host_setup` | makes the firewall and the own ports follow the specification |
 //! | `proposer` | commits a command through the leader |
 //! | `address` | holds floating IPs: guardian, kernel, providers, and the path to the clients |
 //! | `traffic` | connects the proxy with upstreams, rooms, media, Redis and certificates |
@@ -26,6 +27,7 @@ mod command;
 mod drills;
 mod exclusions;
 mod founding;
+mod host_setup;
 mod incarnation;
 mod known_spec;
 mod last_activity;

@@ -37,6 +37,9 @@ APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install --yes --download-only --no-ins
   redis-server ufw firewalld
 dpkg-scanpackages . > Packages"#;
 
+/// The commit of version 0.18.0, from which the tests upgrade.
+const PREVIOUS_RELEASE: &str = "23671488ab94f9737ff90d9de0ad8cb5d6c4789a";
+
 /// Something that a test needs besides Rust and the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
@@ -53,6 +56,8 @@ pub enum Need {
     DebianRoot,
     /// The program `twinsite-tools`.
     SecondProgram,
+    /// The package of [`PREVIOUS_RELEASE`].
+    PreviousPackage,
 }
 
 /// Fetches what is missing. A test that still misses its tool is skipped, which fails under `CI`.
@@ -76,12 +81,40 @@ pub fn fetch(needs: &BTreeSet<Need>) -> Result<(), TaskError> {
             Need::PythonRedis => python_redis(),
             Need::MediaWorker => media_worker(),
             Need::DebianRoot => debian_root(),
+            Need::PreviousPackage => previous_package().map_err(|error| error.to_string()),
         };
         if let Err(why) = fetched {
             anstream::println!("some tests will be skipped: {why}");
         }
     }
     Ok(())
+}
+
+/// Builds the previous release from the repository's history, as `target/previous/twinsite.deb`.
+fn previous_package() -> Result<(), TaskError> {
+    let folder = target().join("previous");
+    if folder.join("twinsite.deb").exists() {
+        return Ok(());
+    }
+
+    let source = folder.join("source");
+    make_folder(&source)?;
+    run(Command::new("git")
+        .args(["archive", PREVIOUS_RELEASE, "--output"])
+        .arg(source.join("source.tar"))
+        .current_dir(root()))?;
+
+    let script = "tar --extract --file source.tar
+        cargo build --bin twinsite --bin xtask
+        target/debug/xtask package --program target/debug/twinsite --to \"$PWD/built\"
+        mv built/twinsite_*.deb ../twinsite.deb
+        rm --recursive \"$PWD\"";
+    run(Command::new("sh")
+        .args(["-ec", script])
+        .env("CARGO_TARGET_DIR", source.join("target"))
+        .env("DPKG_DEB_COMPRESSOR_TYPE", "gzip")
+        .current_dir(source))
+    .map(drop)
 }
 
 /// Installs mediasoup with its worker. The first run on a machine compiles it.

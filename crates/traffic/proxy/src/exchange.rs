@@ -232,7 +232,7 @@ impl Exchange {
     fn table_for_retry(&self) -> Option<Arc<RoutingTable>> {
         let load = &self.guards.upstream.as_ref()?.load;
         let follows_room = self.request.room.is_some() && *load.given_up.borrow();
-        let may_leave = follows_room || load.has_vanished();
+        let may_leave = follows_room || load.ends_requests();
         if !may_leave || !self.is_repeatable() {
             return None;
         }
@@ -486,7 +486,7 @@ impl Exchange {
         };
 
         let mut given_up = upstream.load.given_up.subscribe();
-        let is_gone = |given_up: &bool| *given_up && upstream.load.is_lost();
+        let is_gone = |given_up: &bool| *given_up && upstream.load.is_lost_or_overdue();
         tokio::select! {
             biased;
             answered = attempt => answered,

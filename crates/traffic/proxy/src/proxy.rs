@@ -3,6 +3,7 @@
 mod faults;
 mod floating;
 mod kept;
+mod own_addresses;
 mod publication;
 mod sessions;
 mod shutdown;
@@ -14,7 +15,6 @@ use crate::accept::admission::Admission;
 use crate::accept::connection_tracker::{ConnectionChanges, ConnectionTracker};
 use crate::accept::group::Group;
 use crate::accept::last_clients::{ClientAges, LastClients, OwnNetworks};
-use crate::accept::listeners::listeners;
 use crate::accept::tls::{CertificatesState, Tls};
 use crate::balance::live_rooms::{LiveRooms, RoomTunnels};
 use crate::balance::rooms::RoomDirectory;
@@ -31,16 +31,14 @@ use crate::runtime::worker::{self, WorkerConfig};
 use arc_swap::ArcSwap;
 use floating::AddressGroups;
 use kept::KeptGroup;
+use own_addresses::OwnAddresses;
 use parking_lot::{Mutex, MutexGuard};
 use publication::ReviewQueue;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, mpsc};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-use twinsite_model::spec::Scheme;
 use twinsite_model::{FloatingIpName, RoomKey, Token, UpstreamName};
 
 /// Number of failure reports that are buffered for a slow subscriber.
@@ -75,13 +73,7 @@ struct Inner {
     /// The connections opened and closed at floating IPs, of which the next owner must learn.
     connections: Arc<ConnectionTracker>,
     clients: LastClients,
-    /// Duplicates of all cores' listeners at the node's own addresses. Shutdown uses them to make
-    /// all listeners refuse new connections together.
-    address_listeners: Mutex<Vec<TcpListener>>,
-    /// Cancelled to close those listeners. Accepted connections continue.
-    accept_stop: CancellationToken,
-    /// The listeners at the node's own addresses that are still open.
-    open: TaskTracker,
+    own_addresses: Mutex<OwnAddresses>,
     stop: CancellationToken,
 }
 
@@ -106,17 +98,12 @@ impl Proxy {
         rooms: Arc<dyn RoomDirectory>,
     ) -> Result<Self, ProxyError> {
         let core_count = options.cores.max(1);
-        let http = options.own.iter().map(|at| (Scheme::Http, *at));
-        let https = options.own_tls.iter().map(|at| (Scheme::Https, *at));
-        let addresses: Vec<_> = http.chain(https).collect();
 
         // Each core gets its own listener at each address.
-        let mut listeners = listeners(&addresses, core_count)?;
-        let address_listeners = listeners
-            .iter()
-            .flatten()
-            .map(|(_, listener)| listener.try_clone());
-        let address_listeners = address_listeners.collect::<Result<Vec<_>, _>>()?;
+        let channels = (0..core_count).map(|_| mpsc::unbounded_channel());
+        let (senders, new_listeners): (_, Vec<_>) = channels.unzip();
+        let mut own_addresses = OwnAddresses::new(senders);
+        own_addresses.open_all(&options.own, &options.own_tls)?;
 
         let tls = Arc::new(Tls::start(options.key_directory.clone())?);
         let start_log = |path: &PathBuf| {
@@ -142,14 +129,13 @@ impl Proxy {
         let sids = Arc::<SidTable>::default();
         let outcomes = Arc::<OutcomeMonitor>::default();
         let admission = Admission::new(Descriptors::now());
-        let accept_stop = CancellationToken::new();
-        let open = TaskTracker::new();
         let stop = CancellationToken::new();
 
         // Each core has a channel on which it receives the connections that other threads accept
         // for it.
         let (cores, receivers) = Cores::new(core_count);
-        for (number, assigned) in receivers.into_iter().enumerate() {
+        let channels = receivers.into_iter().zip(new_listeners);
+        for (number, (assigned, listeners)) in channels.enumerate() {
             let config = WorkerConfig {
                 options: Arc::clone(&options),
                 rooms: Arc::clone(&rooms),
@@ -160,15 +146,13 @@ impl Proxy {
                 sids: Arc::clone(&sids),
                 tls: Arc::clone(&tls),
                 passwords: Arc::clone(&passwords),
-                listeners: listeners.pop().unwrap_or_default(),
+                listeners,
                 own: Arc::clone(&own),
                 assigned,
                 cores: cores.clone(),
                 admission: Arc::clone(&admission),
                 number,
                 access_log: access_log.clone(),
-                accept_stop: accept_stop.clone(),
-                open: open.token(),
                 stop: stop.clone(),
             };
 
@@ -201,9 +185,7 @@ impl Proxy {
             },
             connections: Arc::default(),
             clients: LastClients::default(),
-            address_listeners: Mutex::new(address_listeners),
-            accept_stop,
-            open,
+            own_addresses: Mutex::new(own_addresses),
             stop,
         };
 

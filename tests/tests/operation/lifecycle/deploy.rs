@@ -7,12 +7,12 @@ use crate::operation::participant::Participant;
 use std::time::{Duration, Instant};
 use twinsite_tests::{retry, time_limit};
 
-const GRA: &str = TUTORIAL_HOSTS[0];
-const SBG: &str = TUTORIAL_HOSTS[1];
-const WITNESS: &str = TUTORIAL_HOSTS[2];
+pub(super) const GRA: &str = TUTORIAL_HOSTS[0];
+pub(super) const SBG: &str = TUTORIAL_HOSTS[1];
+pub(super) const WITNESS: &str = TUTORIAL_HOSTS[2];
 const TOKEN: &str = "the-webhooks-token";
 /// Deploys through `sudo`, which logs each command line.
-const DEPLOY: &str = "twinsite deploy --user admin --package twinsite_VERSION_amd64.deb";
+pub(super) const DEPLOY: &str = "twinsite deploy --user admin --package twinsite_VERSION_amd64.deb";
 
 /// Stands in for `ssh`, and kills its caller after the script that has the line in `last`.
 const INTERRUPTING_SSH: &str = r#"#!/bin/sh
@@ -24,7 +24,7 @@ printf '%s\n' "$script" | grep -qx "$(cat last)" || exit 0
 kill -9 $PPID
 "#;
 
-fn bare_hosts() -> Option<Field> {
+pub(super) fn bare_hosts() -> Option<Field> {
     let mut field = Field::if_possible()?;
     for address in TUTORIAL_HOSTS {
         field.boot_bare(address);
@@ -40,10 +40,14 @@ fn start_instance(field: &mut Field, port: &str) {
 
 /// Describes a web service without HTTPS, whose instances run on the operator's machine.
 fn describe_web_service(field: &mut Field, options: &str) {
+    describe_web_service_with(field, "twinsite", options);
+}
+
+pub(super) fn describe_web_service_with(field: &mut Field, program: &str, options: &str) {
     start_instance(field, "3001");
     start_instance(field, "3002");
     field.type_in(&format!(
-        "twinsite init --site gra={GRA} --site sbg={SBG} --witness wit={WITNESS} --service web \
+        "{program} init --site gra={GRA} --site sbg={SBG} --witness wit={WITNESS} --service web \
          --instance gra={DESK}:3001 --instance sbg={DESK}:3002 --floating-ip {FLOATING} \
          --interface eth0 --webhook-file webhook-url {options}"
     ));
@@ -58,7 +62,7 @@ fn fingerprints(field: &Field) -> [String; 3] {
 }
 
 #[track_caller]
-fn assert_refused(field: &Field, command: &str, parts: &[&str]) {
+pub(super) fn assert_refused(field: &Field, command: &str, parts: &[&str]) {
     let before = fingerprints(field);
     let output = field.try_out(command);
 
@@ -242,6 +246,17 @@ fn each_obstacle_gets_one_message_and_changes_no_host() {
     assert_eq!((other.code, refusals), (1, 3), "{other:?}");
 
     field.lose(SBG);
+    let with_lost_host = field.try_out(DEPLOY);
+    assert!(with_lost_host.err.contains("--host"), "{with_lost_host:?}");
+    retry("the warning", SOON, || {
+        let status = field.try_out("twinsite status").out;
+        status.starts_with("WARNING").then_some(()).ok_or(status)
+    });
+    field.type_in(&format!(
+        "echo '# no rule' > meet/hosts/gra-1/firewall.nft; {DEPLOY} --host gra-1"
+    ));
+    field.host(GRA).must("test -e /etc/twinsite/firewall.nft");
+
     field.boot_bare(SBG);
     assert_refused(&field, DEPLOY, &["members replace sbg-1"]);
     retry("the replacement", SOON, || {
@@ -258,6 +273,13 @@ fn each_obstacle_gets_one_message_and_changes_no_host() {
     let versions =
         format!("cat /etc/twinsite/{odd_name} /var/lib/twinsite-deploy/overwritten/*/*/*");
     assert_eq!(field.host(WITNESS).must(&versions), "first\nrenewed");
+
+    let added = field.try_out(
+        "chmod 644 meet/authority/ca.key; twinsite members add --site gra --address 10.1.0.2",
+    );
+    for warning in ["4 nodes vote", "other users may read"] {
+        assert!(added.err.contains(warning), "{added:?}");
+    }
 }
 
 #[test]
@@ -274,6 +296,11 @@ fn secrets_and_redis_arrive_and_a_bad_change_stops_early() {
     field.type_in(&add_redis.replace("--trial 1m", "--trial 20s"));
     field.type_in("twinsite notify test --all");
     assert_eq!(field.host(SBG).must("redis-cli set key value"), "OK");
+
+    // The folder gets the webhook's former URL back, as from an old copy.
+    field.type_in("sed -i s/:9000/:9001/ meet/hosts/wit-1/credentials/webhook");
+    assert_refused(&field, DEPLOY, &["wit-1", "the host has replaced"]);
+    field.type_in("sed -i s/:9001/:9000/ meet/hosts/wit-1/credentials/webhook");
 
     // A standby without an instance refuses the switchover, so the owner must keep running.
     field.stop("3002");

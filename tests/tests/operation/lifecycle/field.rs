@@ -21,6 +21,10 @@ use twinsite_tests::{
 /// The address of the operator's machine.
 pub(super) const DESK: &str = "10.0.0.9";
 pub(super) const FLOATING: &str = "203.0.113.10";
+/// The network of all floating IPs.
+const PUBLIC_NETWORK: &str = "203.0.113.0/24";
+/// Time between a boot and the host's address. Debian's unit for Redis gives up earlier.
+const ADDRESS_DELAY: Duration = Duration::from_secs(6);
 
 /// Runs OpenSSH's program of the same name with the operator's key and known hosts.
 const WITH_OWN_KEYS: &str = r#"#!/bin/sh
@@ -105,7 +109,7 @@ impl Field {
         this.type_in(&format!(
             "ip link set lo up && ip link add switch address 02:00:00:00:00:09 type bridge && \
              ip link set switch up && ip address add {DESK}/8 dev switch && ip route add \
-             {FLOATING} dev switch"
+             {PUBLIC_NETWORK} dev switch"
         ));
         this.type_in(&format!(
             "ssh-keygen -q -t ed25519 -N '' -f key && cp key.pub {0}
@@ -254,28 +258,41 @@ impl Field {
         self.booted += 1;
         let name = format!("host{}", self.booted);
         let host = DebianContainer::boot(&name, &self.root, self.shared.path());
-        let init = host.init();
-        self.type_in(&format!(
-            "ip link add {name} type veth peer name eth0 netns {init} && ip link set {name} \
-             master switch up && ip neighbour flush all"
-        ));
+        self.connect(&host, address);
 
-        host.network(&["ip", "link", "set", "eth0", "up"]);
-        host.network(&[
-            "ip",
-            "address",
-            "add",
-            &format!("{address}/8"),
-            "dev",
-            "eth0",
-        ]);
-
-        host.network(&["ip", "route", "add", FLOATING, "dev", "eth0"]);
-        host.network(&["ip", "route", "add", "default", "via", DESK]);
         host.must(PREPARE_HOST);
         let key = host.must("cat /etc/ssh/ssh_host_ed25519_key.pub");
         self.type_in(&format!("echo '{address} {key}' >> known_hosts"));
         self.hosts.insert(address.to_owned(), host);
+    }
+
+    /// Gives a booted host its cable and its address.
+    fn connect(&self, host: &DebianContainer, address: &str) {
+        let init = host.init();
+        self.type_in(&format!(
+            "ip link add port{init} type veth peer name eth0 netns {init} && ip link set \
+             port{init} master switch up && ip neighbour flush all"
+        ));
+
+        let address = format!("{address}/8");
+        host.network(&["ip", "link", "set", "eth0", "up"]);
+        host.network(&["ip", "address", "add", &address, "dev", "eth0"]);
+        host.network(&["ip", "route", "add", PUBLIC_NETWORK, "dev", "eth0"]);
+        host.network(&["ip", "route", "add", "default", "via", DESK]);
+    }
+
+    /// Reboots all hosts together. Their services start long before their addresses come.
+    pub(super) fn reboot_with_late_addresses(&mut self) {
+        std::thread::scope(|scope| {
+            for host in self.hosts.values_mut() {
+                scope.spawn(|| host.reboot());
+            }
+        });
+
+        std::thread::sleep(ADDRESS_DELAY);
+        for (address, host) in &self.hosts {
+            self.connect(host, address);
+        }
     }
 
     /// Cuts a host off, and discards it.

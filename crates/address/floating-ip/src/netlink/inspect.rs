@@ -6,3 +6,4 @@ pub(crate) mod listeners;
 pub(crate) mod open_connections;
 pub(crate) mod preflight;
 pub(crate) mod route_lookup;
+pub(crate) mod rule_comments;

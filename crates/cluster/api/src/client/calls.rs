@@ -286,6 +286,14 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
+    /// Switches the cluster to the newest format.
+    pub async fn finish_upgrade(&self) -> Result<v1::FinishUpgradeResponse, ApiError> {
+        let request = v1::FinishUpgradeRequest {
+            mutation: Some(new_mutation()),
+        };
+        call!(self, MaintenanceServiceClient, finish_upgrade, request).await
+    }
+
     /// Opens or closes a second entrance.
     pub async fn set_entrance(
         &self,

@@ -15,11 +15,12 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::{self, diff, validate};
-use twinsite_model::{ClusterSpec, Command, NodeId, Proposal, Revision, Role, State};
+use twinsite_model::{ClusterSpec, Command, Format, NodeId, Proposal, Revision, Role, State};
 
 change_requests!(
     ApplySpecRequest,
     ConfirmTrialRequest,
+    FinishUpgradeRequest,
     PauseRequest,
     RehearseRequest,
     ResetBreakerRequest,
@@ -127,6 +128,20 @@ impl MaintenanceService for Service {
             .await?;
         Ok(Response::new(v1::RehearseResponse {
             revision: revision.0,
+        }))
+    }
+
+    async fn finish_upgrade(
+        &self,
+        request: Request<v1::FinishUpgradeRequest>,
+    ) -> Result<Response<v1::FinishUpgradeResponse>, Status> {
+        let (caller, given, _) = self.0.change(request, Role::Admin)?;
+        let format = Format::NEWEST;
+        let action = OperatorAction::Propose(Command::RaiseFormat { format });
+        let revision = self.0.backend.change(&caller, given, action).await?;
+        Ok(Response::new(v1::FinishUpgradeResponse {
+            revision: revision.0,
+            format: format.0,
         }))
     }
 
@@ -254,7 +269,10 @@ impl MaintenanceService for Service {
             let needs_probes = former.upstreams != wanted.upstreams
                 || former.health != wanted.health
                 || former.nodes != wanted.nodes;
-            may_be_refused(former, &wanted, force) || (needs_probes && !force)
+            let concerns_hosts = former.floating_ips != wanted.floating_ips
+                || former.redis != wanted.redis
+                || former.sessions != wanted.sessions;
+            may_be_refused(former, &wanted, force) || ((needs_probes || concerns_hosts) && !force)
         };
         let asks_hosts = asks_hosts && state.wanted_spec().as_ref().is_some_and(is_relevant);
         let checks = if asks_hosts {
@@ -271,6 +289,7 @@ impl MaintenanceService for Service {
                 .and_then(|former| profiles::warning(&former.timing(), &wanted.timing(), &checks)),
         );
         warnings.extend(hosts::failed_probes(&wanted, &checks));
+        warnings.extend(hosts::not_followed(&checks));
         warnings.extend(hosts::removed_ports(&state, &wanted));
 
         let broken_routes = hosts::broken_routes(&state, &wanted, &checks);

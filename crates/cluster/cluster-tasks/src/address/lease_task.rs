@@ -378,15 +378,16 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let leader = self.leader();
         let timeout = self.timing.lease;
 
-        // The network keeps bringing a routed address's packets to this host. The successor of a
-        // reload can thus serve it without a call to the hosting provider. `ReloadingHolder` makes
-        // the leader wait a limited time for the successor, so this process waits for no other
-        // owner.
+        // `ReloadingHolder` lets the leader wait a limited time for the successor, if no other node
+        // is fit for the address.
         let is_reloading = self.identity.is_reloading.load(Ordering::Relaxed);
-        let stays_here = is_reloading && self.is_routed(&release.ip);
-        if stays_here {
+        if is_reloading {
             release.by = ReleaseSource::ReloadingHolder;
         }
+
+        // The network keeps bringing a routed address's packets to this host. The successor can
+        // thus serve it without a call to the provider, so this process waits for no other owner.
+        let stays_here = is_reloading && self.is_routed(&release.ip);
 
         let is_settled = Arc::clone(&self.is_reload_settled);
         drop(M::spawn(async move {

@@ -35,6 +35,10 @@ impl Faults {
         }
     }
 
+    pub fn has(&self, kind: FaultKind) -> bool {
+        self.lock().faults.contains_key(&kind)
+    }
+
     /// Returns all current faults.
     pub fn all(&self) -> NodeFaults {
         self.lock().faults.clone()

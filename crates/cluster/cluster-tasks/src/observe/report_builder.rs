@@ -17,7 +17,9 @@ use twinsite_controller::{
     ProviderView, RedisView, StoreView, UpstreamView,
 };
 use twinsite_model::spec::{FloatingIpSpec, SessionStoreKind};
-use twinsite_model::{ClusterSpec, FloatingIpName, Format, NodeId, RoomKey, State, UpstreamName};
+use twinsite_model::{
+    ClusterSpec, FloatingIpName, Format, NodeId, RoomKey, State, UpstreamName, WallTime,
+};
 use twinsite_rooms::{Sessions, StoreRole, StoreStatus};
 
 /// For each address that a node could not serve, one line with the reason and the remedy.
@@ -43,6 +45,7 @@ pub trait HostObservations: Send + 'static {
 pub struct HostFacts {
     pub version: &'static str,
     pub format_max: Format,
+    pub format_held_until: Option<WallTime>,
     /// Whether any upstream has been probed.
     pub has_votes: bool,
     /// Whether an upstream at this node's site is not known to be gone.
@@ -152,6 +155,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
 
         let mut report = NodeReport {
             format_max: facts.format_max,
+            format_held_until: facts.format_held_until,
             version: facts.version.to_owned(),
             applied: state.revision,
             not_ready,

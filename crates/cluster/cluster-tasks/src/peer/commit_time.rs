@@ -30,7 +30,7 @@ pub(crate) async fn measure_commits<M: NodeRuntime>(
 
         // A failed commit stops the node, so a measurement must not risk one.
         let is_voter = raft.status().borrow().voters().any(|it| it == raft.node());
-        if !is_voter || faults.all().contains_key(&FaultKind::Disk) {
+        if !is_voter || faults.has(FaultKind::Disk) {
             continue;
         }
 

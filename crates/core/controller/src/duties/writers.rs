@@ -52,9 +52,15 @@ fn successor<'a>(view: &View<'_>, route: &'a TcpRouteSpec) -> Option<&'a Upstrea
     };
     let any_passing = || best(Verdict::Healthy).or_else(|| best(Verdict::Draining));
 
-    match state.writer(&route.name).map(|name| state.verdict(name)) {
+    // With `observe_only`, the writer changes only after an operator has drained it.
+    let writer = state.writer(&route.name);
+    let is_drained = writer.is_some_and(|name| state.drains.contains_key(name));
+    let may_replace = is_drained || !view.spec.policy.observe_only;
+
+    match writer.map(|name| state.verdict(name)) {
         Some(Verdict::Healthy | Verdict::Unknown) => None,
         Some(Verdict::Draining) => best(Verdict::Healthy),
+        Some(Verdict::Unhealthy) if !may_replace => None,
         Some(Verdict::Unhealthy) if awaits_move(view, route) => None,
         Some(Verdict::Unhealthy) => any_passing(),
         None => any_passing().filter(|name| !awaits_earlier_verdict(view, route, name)),

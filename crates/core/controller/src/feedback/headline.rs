@@ -5,6 +5,7 @@ use super::explanation::Forecast;
 use super::notice::{Alarm, Drift};
 use super::problems::{self, Cause, Problem};
 use super::{certificates, explain, untested};
+use crate::duties::format;
 use crate::evidence::grade::{self, Impact};
 use crate::evidence::routes;
 use crate::evidence::service::{self, Service};
@@ -13,7 +14,7 @@ use crate::moves::spare::{self, SpareDecision};
 use crate::moves::{provider_calls, receivers};
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{FloatingIpName, NodeId, RouteId};
+use twinsite_model::{FloatingIpName, NodeId, Revision, RouteId, WallTime};
 
 /// The leader's summary of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +35,8 @@ pub struct Summary {
     pub untested: BTreeMap<FloatingIpName, Vec<String>>,
     /// What the rehearsals of an address wait for.
     pub rehearsal_obstacles: BTreeMap<FloatingIpName, String>,
+    /// The time until which an upgrade can be undone, because the cluster keeps its format.
+    pub format_held_until: Option<WallTime>,
 }
 
 /// The most important fact about the cluster.
@@ -60,6 +63,8 @@ pub enum Headline {
     NoFailover,
     /// Clients are served, with this many problems.
     Problems(usize),
+    /// The cluster sees no fault, but only an operator can judge the trial of this revision.
+    AwaitsConfirmation(Revision),
     /// Clients are served, and a failover is possible.
     Ready,
     /// The cluster has no floating IP, and no problem.
@@ -87,9 +92,11 @@ impl Headline {
             | Self::NoCertificate
             | Self::Alarm(_)
             | Self::Lossy(_) => Severity::Critical,
-            Self::Moving(..) | Self::ProbesFail(_) | Self::NoFailover | Self::Problems(_) => {
-                Severity::Warning
-            }
+            Self::Moving(..)
+            | Self::ProbesFail(_)
+            | Self::NoFailover
+            | Self::Problems(_)
+            | Self::AwaitsConfirmation(_) => Severity::Warning,
             Self::Unconfirmed | Self::NewLeader(_) => Severity::Unknown,
             Self::Ready | Self::Healthy => Severity::Good,
         }
@@ -137,6 +144,7 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
         rehearsal_obstacles: ips()
             .filter_map(|ip| Some((ip.name.clone(), rehearsal_obstacle(view, ip)?)))
             .collect(),
+        format_held_until: format::held_until(view),
     }
 }
 
@@ -248,8 +256,12 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
         return Headline::NoFailover;
     }
 
+    let trial = view.state.trial.as_ref();
+    let unconfirmed = trial.filter(|it| it.needs_confirmation && it.outcome.is_none());
+
     // `Ready` promises a failover, which a cluster without floating IPs cannot do.
     match problems.len() {
+        0 if let Some(trial) = unconfirmed => Headline::AwaitsConfirmation(trial.revision),
         0 if ips().next().is_none() => Headline::Healthy,
         0 => Headline::Ready,
         count => Headline::Problems(count),

@@ -76,6 +76,9 @@ impl Summary {
             Headline::NoFailover => "Served, but a failover is not possible now".to_owned(),
             Headline::Problems(1) => "Served, with 1 problem".to_owned(),
             Headline::Problems(count) => format!("Served, with {count} problems"),
+            Headline::AwaitsConfirmation(trial) => format!(
+                "A change is on trial: test it, and run `twinsite spec confirm {trial}` to keep it"
+            ),
             Headline::Ready => "Served, and ready to fail over".to_owned(),
             Headline::Healthy => "The cluster is healthy".to_owned(),
         }
@@ -250,13 +253,15 @@ fn remedy(state: &State, problem: &Problem) -> String {
         }
         // A new leader does not know the certificate of a silent node.
         Cause::Missing { .. } if !state.withdrawn_certificates.is_empty() => {
-            "`systemctl status twinsite-node` on each missing host shows the cause. A host whose \
-             certificate is withdrawn needs `twinsite members remove NAME` instead."
+            "Check the power and network of each missing host, and then `systemctl status \
+             twinsite-node` there. A host whose certificate is withdrawn needs `twinsite members \
+             remove NAME` instead."
         }
         Cause::Stopped { .. } => "`df` and `dmesg` on that host show the state of its disk.",
         Cause::Paused => "`twinsite resume` ends the pause.",
         Cause::Missing { .. } => {
-            "`systemctl status twinsite-node` on each missing host shows the cause."
+            "Check the power and network of each missing host, and then `systemctl status \
+             twinsite-node` there."
         }
         Cause::Provider { .. } => {
             "After the repair, `twinsite check --all` shows whether a move would work."

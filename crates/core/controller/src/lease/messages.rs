@@ -98,7 +98,7 @@ pub struct Release {
 pub enum ReleaseSource {
     /// The owner itself.
     Holder,
-    /// The owner of a routed address, whose successor is about to start.
+    /// The owner, whose successor is about to start.
     ReloadingHolder,
     /// Its guardian, after the process had ended.
     Guardian,

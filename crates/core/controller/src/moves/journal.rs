@@ -413,15 +413,16 @@ impl Journal<'_> {
         // because the former owner looks better as soon as it is fenced.
         let is_for_fault = self.operation.reason == Reason::Unreachable;
 
-        // In a reload, a routed address goes to the next process of the same node. The probes that
-        // failed in between are no evidence about that successor.
-        let is_successor = self.ip.provider.is_routed()
-            && self.operation.reason == Reason::OwnerStopped
-            && self
-                .operation
-                .from
-                .as_ref()
-                .is_some_and(|from| from.node == node.id);
+        // After a reload or a crash, a routed address goes to the next process of the same node.
+        // The probes that failed in between are no evidence about that successor.
+        let from = self.operation.from.as_ref();
+        let stays = self.ip.provider.is_routed() && from.is_some_and(|from| from.node == node.id);
+        let is_successor = stays && self.operation.reason == Reason::OwnerStopped;
+
+        // The decision has weighed its own faults. It is prepared sooner than a route changes.
+        if stays && self.operation.reason == Reason::OwnerRestarted {
+            return None;
+        }
 
         // A rehearsal exists to find faults.
         if is_for_fault || is_successor || self.ip.is_spare() {

@@ -42,7 +42,7 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerSt
     let (reason, evidence) = match released_by {
         Some(ReleaseSource::Holder) => (
             Reason::OwnerStopped,
-            format!("{name} has let go of token {token}"),
+            format!("{name} has released the address (token {token})"),
         ),
         Some(ReleaseSource::ReloadingHolder) => (
             Reason::OwnerStopped,
@@ -52,17 +52,14 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerSt
         // crash.
         Some(ReleaseSource::Guardian) => (
             Reason::OwnerReleased,
-            format!("the guardian of {name} saw the holder of token {token} end"),
+            format!("the guardian of {name} reports that its node has exited (token {token})"),
         ),
-        None if has_successor(view, owner) => (
-            Reason::OwnerRestarted,
-            format!("{name} runs as a later incarnation"),
-        ),
+        None if has_successor(view, owner) => {
+            (Reason::OwnerRestarted, format!("{name} has restarted"))
+        }
         None if view.now >= silent_at => (
             Reason::OwnerSilent,
-            format!(
-                "no grant to {name} can be valid any more: it is silent, or receives no messages"
-            ),
+            format!("the lease of {name} has expired: it is down, or cut off from the leader"),
         ),
         None => return OwnerState::Alive { silent_at },
     };

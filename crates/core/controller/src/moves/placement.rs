@@ -15,7 +15,7 @@ use super::wait_reason::WaitReason;
 use crate::evidence::grade::{self, Evidence, Grade, Impact};
 use crate::evidence::site_health;
 use crate::evidence::view::View;
-use crate::evidence::voters::VoterCount;
+use crate::evidence::voters::{VoterCount, VoterFault};
 use crate::feedback::notice::Decision;
 use crate::lease::messages::ReleaseSource;
 use std::cmp::Reverse;
@@ -144,6 +144,8 @@ pub(crate) struct Preference<'a> {
     pub(crate) near: Option<&'a SiteName>,
     /// The node that comes first among equally able nodes, regardless of its site.
     pub(crate) first: Option<NodeId>,
+    /// The owner, if its process has restarted.
+    pub(crate) restarted: Option<NodeId>,
     /// The node that comes after the others, except those with a fault that weighs more in `Rank`.
     pub(crate) last: Option<NodeId>,
     /// The node whose whole host may be lost. The upstreams on that host count as unhealthy.
@@ -229,7 +231,7 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         && let Some(owner) = owner
     {
         if has_successor(view, owner) {
-            let line = format!("{} runs again after a crash", view.name(owner.node));
+            let line = format!("{} has crashed, and runs again", view.name(owner.node));
             // With this reason, `preference_for` prefers the owner's node instead of avoiding it.
             cause = Cause::unserved(Reason::OwnerRestarted, line);
         } else if let Some(until) = restart_deadline(view, ip, owner) {
@@ -322,9 +324,8 @@ fn restart_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
     (view.now < until).then_some(until)
 }
 
-/// Returns the time until which a routed address waits for the successor of its reloading owner, if
-/// that is still to come. The former process serves its connections meanwhile, and the successor
-/// needs no provider call.
+/// Returns the time until which an address may wait for the successor of its reloading owner, if
+/// that is still to come.
 fn reload_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<BootTime> {
     let term = view.leader_term;
     let leases = &view.leader_term.lease_manager;
@@ -502,18 +503,26 @@ pub(crate) fn ranked<'a>(
 
     let unsound = VoterCount::of(view, view.leader).unsound;
     let rank = |node: &NodeSpec| {
+        // A restarted owner needs no call to the provider. It is prepared sooner than a route
+        // changes, and its crash may be the only reason why probes, or the move to it, have failed.
+        let keeps_route = ip.provider.is_routed() && preference.restarted == Some(node.id);
+        let drawback = grade::drawback(view, ip, node.id);
+        let drawback = drawback.filter(|it| !keeps_route || !it.evidence.is_from_observers());
+        let voter_fault = unsound.get(&node.id);
+        let is_unsound = voter_fault.is_some_and(|it| !keeps_route || *it != VoterFault::Lagging);
+
         Some(Rank {
             site_position: sites.iter().position(|site| **site == node.site)?,
-            drawback: grade::drawback(view, ip, node.id).map(|found| Reverse(found.grade)),
+            drawback: drawback.map(|found| Reverse(found.grade)),
             has_failed: failed(&node),
-            is_unprepared: rules::unprepared(view, node).is_some(),
+            is_unprepared: !keeps_route && rules::unprepared(view, node).is_some(),
             runs_fatal_version: preference.fatal_version.is_some()
                 && preference.fatal_version == version(node),
             is_last_choice: preference.last == Some(node.id),
-            has_failed_move: results::known_failure(view, ip, node.id).is_some(),
+            has_failed_move: !keeps_route && results::known_failure(view, ip, node.id).is_some(),
             is_at_unhealthy_site: healthy_at(&node.site) < view.healthy_min(),
             lacks_store: rules::lacks_store(view, node),
-            is_degraded: rules::is_degraded(view, node) || unsound.contains_key(&node.id),
+            is_degraded: rules::is_degraded(view, node) || is_unsound,
             is_not_first_choice: preference.first != Some(node.id),
             is_at_failed_site: failed_sites.contains(&node.site),
             is_at_other_site: preference.near.is_some_and(|near| *near != node.site),
@@ -598,8 +607,7 @@ fn choose(
     let mut unfit = Vec::new();
     let mut best = None;
     for node in ranked(view, ip, preference) {
-        // During a reload, only the owner's next process may get the address.
-        if reloading.is_some_and(|owner| node.id != owner.node || !has_successor(view, owner)) {
+        if reloading.is_some_and(|owner| !may_follow_reload(view, ip, owner, node)) {
             continue;
         }
 
@@ -651,6 +659,34 @@ fn choose(
     }
 }
 
+/// Whether a node may get the address that its owner has released for a reload. A reload is
+/// planned, so another node must be as fit as for a switchover.
+fn may_follow_reload(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, node: &NodeSpec) -> bool {
+    if node.id == owner.node {
+        return has_successor(view, owner);
+    }
+    // The successor needs no provider call, and the former process keeps its connections meanwhile.
+    if ip.provider.is_routed() {
+        return false;
+    }
+
+    // The rules excuse a fault that the owner shares. Between its processes, that is unknown.
+    let is_owner_judged = view.node(owner.node).is_some_and(|owner| {
+        view.contact(owner.id).is_heard() && rules::unprepared(view, owner).is_none()
+    });
+    if !is_owner_judged && grade::fault(view, ip, node.id).is_some() {
+        return false;
+    }
+
+    let urgency = MoveUrgency {
+        automatic: false,
+        unserved: false,
+        reason: Reason::Operator,
+    };
+    let as_switchover = candidate(view, ip, node, OperationKind::Switchover, urgency, &[]);
+    as_switchover.is_some_and(|it| it.passes())
+}
+
 /// Returns the preferences by which a move for this cause ranks the candidates.
 fn preference_for<'a>(
     view: &View<'a>,
@@ -676,6 +712,7 @@ fn preference_for<'a>(
     // choice.
     if cause.reason == Reason::OwnerRestarted {
         preference.first = owner_node;
+        preference.restarted = owner_node;
     } else {
         preference.last = owner_node;
     }

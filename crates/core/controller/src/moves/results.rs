@@ -6,7 +6,7 @@ use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{Command, Format, NodeId, Operation, Step, StepResult};
+use twinsite_model::{Command, Format, NodeId, Operation, Outcome, Step, StepResult};
 
 /// Returns the record of a move whose clients have arrived.
 pub(super) fn passed(
@@ -28,9 +28,15 @@ pub(super) fn passed(
     let has_changed_route = operation.from.as_ref().is_some_and(|from| {
         from.node != operation.target && view.state.move_failure(&ip.name, from.node).is_none()
     });
+
+    // After an unverified move, this one may have waited for the provider's earlier task.
+    let earlier = operation.from.as_ref();
+    let earlier = earlier.and_then(|from| view.state.move_to(&ip.name, from)?.ended);
+    let may_have_waited = earlier.is_some_and(|(_, outcome)| outcome != Outcome::Verified);
+
     let took = operation
         .step(Step::Move)
-        .filter(|_| has_changed_route)
+        .filter(|_| has_changed_route && !may_have_waited)
         .map(|assignment| view.wall().since(assignment.started));
     record(view, ip, operation.target, took, None)
 }

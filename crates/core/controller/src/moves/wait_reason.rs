@@ -12,7 +12,7 @@ pub enum WaitReason {
     OtherVersion,
     /// The owner of a routed address has crashed, and may restart.
     OwnerRestart,
-    /// The owner of a routed address is reloading, and its next process is not ready yet.
+    /// The owner is reloading, and its next process is not ready yet.
     OwnerReload,
     /// The best target has just given up the address.
     RetryDelay,

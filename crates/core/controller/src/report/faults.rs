@@ -44,10 +44,14 @@ pub enum FaultKind {
     Distance,
     /// The node has a second entrance, and loses many packets on its way to the first entrance.
     EntranceLink,
+    /// The host's firewall rules do not match the specification.
+    Firewall,
+    /// The node cannot listen at one of its own addresses.
+    Listener,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -64,6 +68,8 @@ impl FaultKind {
         Self::DiskSpace,
         Self::Distance,
         Self::EntranceLink,
+        Self::Firewall,
+        Self::Listener,
     ];
 
     /// Returns the name in messages between nodes, and in logs.

@@ -27,8 +27,10 @@ const STEP: Duration = Duration::from_millis(5);
 const BEAT: Duration = Duration::from_millis(25);
 /// Interval between reports, about as with the profile `lan`.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
-/// Initial wall-clock time, in milliseconds.
-const WALL: u64 = 1_800_000_000_000;
+/// The time since the boot at which a test begins.
+pub(crate) const START: Duration = Duration::from_secs(1_000);
+/// Wall-clock time of the boot, in milliseconds.
+pub(crate) const WALL: u64 = 1_800_000_000_000;
 
 pub(crate) const GRA_1: NodeId = NodeId(1);
 pub(crate) const GRA_2: NodeId = NodeId(2);
@@ -221,7 +223,7 @@ impl Cluster {
     /// Like `new`, but before the first placement.
     pub(crate) fn unplaced(change: impl FnOnce(&mut ClusterSpec)) -> Self {
         let mut spec = spec();
-        let now = Duration::from_secs(1_000);
+        let now = START;
         change(&mut spec);
 
         let mut cluster = Self {

@@ -1,6 +1,7 @@
 //! Tests of the choice of an owner, and of automatic moves.
 
 mod recommended_layout;
+mod reloads;
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, ip};
 use std::time::Duration;

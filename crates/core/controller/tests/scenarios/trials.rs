@@ -1,8 +1,9 @@
 //! The cluster undoes a change on trial only if that change makes the service fail.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2};
+use crate::services::headline;
 use std::time::Duration;
-use twinsite_controller::OperatorAction;
+use twinsite_controller::{Headline, OperatorAction};
 use twinsite_model::{BootTime, ClusterSpec, Command, Profile, TrialOutcome};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -121,11 +122,13 @@ fn the_next_leader_undoes_a_working_change_unless_it_is_confirmed() {
         cluster.run(15 * SECOND);
 
         let trial = cluster.core.state.running_trial().unwrap().revision;
+        assert_eq!(headline(&cluster), Headline::AwaitsConfirmation(trial));
         if is_confirmed {
             let command = Command::ConfirmTrial { trial };
             cluster.request(OperatorAction::Propose(command)).unwrap();
         }
         cluster.run(6 * SECOND);
+        assert_eq!(headline(&cluster), Headline::Ready);
         assert_eq!(spec(&cluster), if is_confirmed { changed } else { former });
     }
 }

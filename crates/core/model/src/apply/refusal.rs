@@ -124,7 +124,11 @@ pub enum Refusal {
     #[error("not every member reads format {}", .0.0)]
     FormatUnsupported(Format),
     /// The command needs a newer format than the cluster has agreed on.
-    #[error("the cluster has agreed on an older format than this command needs ({})", .0.0)]
+    #[error(
+        "the cluster has agreed on an older format than this command needs ({}): upgrade every \
+         node, and run `twinsite upgrade finish`",
+        .0.0
+    )]
     FormatTooNew(Format),
     /// The node cannot read the cluster's format.
     #[error(

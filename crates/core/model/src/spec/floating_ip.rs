@@ -62,9 +62,9 @@ pub enum OnQuorumUnknown {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Failback {
-    /// Never. Only a `switchover` returns the address to the preferred site.
+    /// The same as `manual`.
     Never,
-    /// On an operator's request.
+    /// Only a `switchover` returns the address to the preferred site.
     #[default]
     Manual,
     /// After the preferred site has been fully healthy for this duration.

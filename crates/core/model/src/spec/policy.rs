@@ -9,7 +9,8 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct PolicySpec {
-    /// Log every decision as "would have ..." and act on none.
+    /// Log each automatic move as "would have ...", and do none. The cluster then also replaces no Redis primary
+    /// and no writer of a TCP route, closes no entrance, and restarts no instance.
     pub observe_only: bool,
     /// Minimum number of healthy upstreams at the target's site for a move.
     pub healthy_upstreams_min: u32,

@@ -3,7 +3,9 @@
 use super::error::ClusterFolderError;
 use super::folder::{ClusterFolder, HOST_CERTIFICATE, PLAIN, SECRET, folder, read, write};
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use twinsite_diagnostics::shell_path;
 use twinsite_model::{ClusterSpec, NodeId};
 use twinsite_node_config::certificate_status::CertificateStatus;
 use twinsite_pki::CertificateAuthority;
@@ -49,6 +51,12 @@ impl ClusterFolder {
         }
 
         let secret = read(&key)?;
+        if is_readable_by_all(&key) {
+            self.warn(&format!(
+                "other users may read {0}; run `chmod 600 {0}`, and keep the key out of git",
+                shell_path(&key)
+            ));
+        }
         if secret.contains("ENCRYPTED") {
             return Err(ClusterFolderError::EncryptedKey(key));
         }
@@ -110,4 +118,9 @@ impl ClusterFolder {
         });
         files.filter_map(|file| read(&file).ok()).collect()
     }
+}
+
+fn is_readable_by_all(path: &Path) -> bool {
+    const OTHERS_READ: u32 = 0o004;
+    fs::metadata(path).is_ok_and(|file| file.permissions().mode() & OTHERS_READ != 0)
 }

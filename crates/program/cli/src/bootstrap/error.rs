@@ -74,6 +74,9 @@ pub enum ClusterFolderError {
         .0.display()
     )]
     NoFolder(PathBuf),
+    /// The default folder does not exist, but several others do.
+    #[error("there are several cluster folders here ({0}); name one with --folder")]
+    SeveralFolders(String),
     /// The caller's certificate is of another cluster than the folder.
     #[error(
         "{} belongs to another cluster than your client file; check --folder, --client and \

@@ -5,6 +5,7 @@ use super::comments::update_text;
 use super::error::ClusterFolderError;
 use crate::client_file::ClientFile;
 use crate::files::write_atomically;
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -59,31 +60,46 @@ pub struct GeneratedFiles {
     pub client: Option<PathBuf>,
 }
 
+const DEFAULT_NAME: &str = "meet";
+/// The content of the folder's `.gitignore`.
+const KEPT_OUT_OF_GIT: &str = "\
+# Git gets only the settings. Keep a complete copy of this folder in a safe place too.
+/*
+!/.gitignore
+!/cluster.toml
+!/hosts/
+/hosts/*/*
+!/hosts/*/node.toml
+!/hosts/*/firewall.nft
+";
+
 /// Returns `meet` if that exists, or else the only cluster folder in the current directory.
 pub(crate) fn default_folder() -> PathBuf {
     folder_in(Path::new("."))
 }
 
 pub(super) fn folder_in(directory: &Path) -> PathBuf {
+    match &cluster_folders(directory)[..] {
+        [only] if !directory.join(DEFAULT_NAME).exists() => only.into(),
+        _ => DEFAULT_NAME.into(),
+    }
+}
+
+/// Returns the names of the cluster folders in a directory.
+fn cluster_folders(directory: &Path) -> Vec<OsString> {
     let is_cluster = |entry: &fs::DirEntry| {
         ["cluster.toml", "hosts", "people"]
             .iter()
             .all(|it| entry.path().join(it).exists())
     };
 
-    let others = (!directory.join("meet").exists())
-        .then(|| fs::read_dir(directory).ok())
-        .flatten();
-    match &others
-        .into_iter()
-        .flatten()
-        .flatten()
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut names: Vec<_> = entries
         .filter(is_cluster)
-        .collect::<Vec<_>>()[..]
-    {
-        [only] => only.file_name().into(),
-        _ => "meet".into(),
-    }
+        .map(|it| it.file_name())
+        .collect();
+    names.sort();
+    names
 }
 
 impl ClusterFolder {
@@ -94,6 +110,29 @@ impl ClusterFolder {
             lists_instances: true,
             original: None,
         }
+    }
+
+    /// Fails if the folder does not exist, and the operator may mean one of several others.
+    pub fn require_unambiguous(&self) -> Result<(), ClusterFolderError> {
+        if self.root.exists() || !self.root.ends_with(DEFAULT_NAME) {
+            return Ok(());
+        }
+
+        let names = cluster_folders(&Path::new(".").join(&self.root).with_file_name(""));
+        let names: Vec<_> = names.iter().map(|name| name.to_string_lossy()).collect();
+        if names.len() < 2 {
+            return Ok(());
+        }
+        Err(ClusterFolderError::SeveralFolders(names.join(", ")))
+    }
+
+    /// Writes a `.gitignore` that admits no key and no secret, unless the folder has one.
+    pub(super) fn keep_secrets_out_of_git(&self) -> Result<(), ClusterFolderError> {
+        let path = self.root.join(".gitignore");
+        if path.exists() {
+            return Ok(());
+        }
+        write(&path, KEPT_OUT_OF_GIT, PLAIN)
     }
 
     /// Prints a warning about a side effect, or about a step that was skipped.
@@ -159,6 +198,8 @@ impl ClusterFolder {
         owner: &PersonName,
     ) -> Result<GeneratedFiles, ClusterFolderError> {
         let hosts = self.generate_hosts(spec, text, authority)?;
+        self.keep_secrets_out_of_git()?;
+
         let holder = Principal::Person(Role::Admin, owner.clone());
         if self.is_withdrawn(spec, &holder)? {
             self.warn(&format!("{owner} is withdrawn, and gets no certificate"));

@@ -244,4 +244,32 @@ fn the_default_folder_is_never_a_guess_between_two() {
         found.push(super::folder::folder_in(home.path()).display().to_string());
     }
     assert_eq!(found, ["shop", "meet"]);
+
+    let error = ClusterFolder::at(home.path().join("meet")).require_unambiguous();
+    assert!(error.unwrap_err().to_string().contains("(shop, wiki)"));
+}
+
+#[test]
+fn git_takes_only_the_settings_of_a_folder() {
+    let home = tempfile::tempdir().unwrap();
+    let folder = ClusterFolder::at(home.path());
+    folder.write_initial_spec(SPEC).unwrap();
+    founded(&folder);
+
+    let listed = std::process::Command::new("sh")
+        .args([
+            "-c",
+            "git init --quiet && git ls-files --others --exclude-standard",
+        ])
+        .env_remove("GIT_DIR")
+        .current_dir(&home)
+        .output()
+        .unwrap();
+    let listed = String::from_utf8(listed.stdout).unwrap();
+    let others: Vec<_> = listed
+        .lines()
+        .filter(|it| !it.ends_with("/node.toml"))
+        .collect();
+    assert_eq!(others, [".gitignore", "cluster.toml"]);
+    assert_eq!(listed.matches("/node.toml").count(), 5);
 }

@@ -14,3 +14,4 @@ pub(crate) mod remains;
 pub(crate) mod restore_guard;
 mod retire;
 pub(crate) mod server_certificates;
+pub(crate) mod upgrade;

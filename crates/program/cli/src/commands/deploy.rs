@@ -10,6 +10,7 @@
 //! | `package`, `wanted` | what a host should have |
 //! | `survey` | what a host has |
 //! | `admission` | the hosts that must stay untouched |
+//! | `obstacles` | what would keep a node from working on its host |
 //! | `plan` | the difference, as steps |
 //! | `cluster` | the running cluster, through its API |
 //! | `host` | carries out one plan |
@@ -18,6 +19,7 @@
 mod admission;
 mod cluster;
 mod host;
+mod obstacles;
 mod package;
 mod plan;
 mod rollout;
@@ -33,7 +35,7 @@ use super::administer::bootstrap::read_folder_spec;
 use super::connect::stored_spec;
 use crate::bootstrap::ClusterFolder;
 use crate::error::{CliError, Exit};
-use crate::output;
+use crate::{format, output};
 use admission::Membership;
 use clap::Args;
 use cluster::Cluster;
@@ -44,7 +46,8 @@ use ssh::Connection;
 use std::path::PathBuf;
 use survey::Survey;
 use twinsite_diagnostics::shell_path;
-use twinsite_model::ClusterSpec;
+use twinsite_model::spec::NodeSpec;
+use twinsite_model::{ClusterSpec, Format, NodeName};
 use twinsite_node_config::redis_settings::EndpointSettings;
 use wanted::WantedHost;
 
@@ -53,6 +56,8 @@ use wanted::WantedHost;
 #[command(after_help = "Examples:
   # A new cluster, or an upgrade
   twinsite deploy --user root --package twinsite_0.19.0_amd64.deb
+  # Try a new version on one host first
+  twinsite deploy --package twinsite_0.19.0_amd64.deb --host sbg-1
   # List the differences, and change nothing
   twinsite deploy --plan
   # After editing files in meet/hosts
@@ -61,7 +66,8 @@ use wanted::WantedHost;
 The command runs `ssh` with the IP address of each node's `peer` in cluster.toml, so
 ~/.ssh/config applies. The user must be root, or have sudo without a password. The command checks
 all hosts before it changes any host, and updates running nodes one at a time. To change the
-cluster.toml of a running cluster, use `twinsite apply`.")]
+cluster.toml of a running cluster, use `twinsite apply`. After an upgrade, you can deploy the
+previous package again for a week, or until `twinsite upgrade finish`.")]
 pub struct DeployArguments {
     /// Cluster folder that `twinsite init` created; if ./meet does not exist, the command looks for
     /// a single cluster folder in the current directory [default: meet]
@@ -76,16 +82,21 @@ pub struct DeployArguments {
     /// package]
     #[arg(long = "package", value_name = "FILE")]
     pub packages: Vec<PathBuf>,
+    /// Check and change only the host of this node; repeat for several [default: all hosts]
+    #[arg(long = "host", value_name = "NAME")]
+    pub hosts: Vec<NodeName>,
     /// User to log in as [default: the user that your ssh configuration selects]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
     /// Check the hosts and list the steps, but change nothing
     #[arg(long)]
     pub plan: bool,
-    /// Also replace files that were changed on a host; the host keeps a copy of each
+    /// Also replace files that were changed on a host, which keeps a copy of each, and put back
+    /// versions that a host has replaced
     #[arg(long)]
     pub overwrite: bool,
-    /// Do not enable or reload twinsite-firewall, for example behind NAT
+    /// Do not enable or reload twinsite-firewall, for example behind NAT, and do not check ufw or
+    /// firewalld
     #[arg(long)]
     pub no_firewall: bool,
 }
@@ -101,15 +112,22 @@ pub(super) fn run(arguments: &DeployArguments) -> Result<Exit, CliError> {
     let copy = copy.transpose()?;
     let folder = copy.as_ref().map_or(&real_folder, |copy| &copy.folder);
 
-    output::line(&format!("checking {} hosts", spec.nodes.len()))?;
+    let (selected, others) = select_hosts(&spec, &arguments.hosts)?;
+    output::line(&format!("checking {} hosts", selected.len()))?;
     let open = |node| Connection::open(node, arguments.user.as_deref());
-    let connections = all_or_refuse(&spec, spec.nodes.iter().map(open))?;
+    let connections = all_or_refuse(selected.iter().map(|node| {
+        let hint = "; to leave a host out, name the others with --host";
+        (*node, open(node).map_err(|why| why + hint))
+    }))?;
+
+    // The other hosts serve only as a way to the cluster's API, and may be down.
+    let detours: Vec<_> = others.into_iter().filter_map(|it| open(it).ok()).collect();
     let deployment = Deployment {
         arguments,
         folder,
         spec: &spec,
         packages: &packages,
-        cluster: Cluster::new(folder, &connections)?,
+        cluster: Cluster::new(folder, &spec, connections.iter().chain(&detours).collect())?,
         connections: &connections,
     };
 
@@ -123,13 +141,32 @@ pub(super) fn run(arguments: &DeployArguments) -> Result<Exit, CliError> {
         return Ok(Exit::Done);
     }
 
+    // A warning may be about a host that this run leaves out.
+    let accepts_warning = deployment.is_partial() && deployment.cluster.has_warning();
     let has_changes = hosts.iter().any(|host| !host.plan.is_empty());
     rollout::run(&hosts, &deployment.cluster)?;
     if has_changes {
         // The founding has changed the folder, and a new program may render other firewall rules.
         rollout::run(&deployment.compare()?, &deployment.cluster)?;
     }
-    deployment.finish(has_changes)
+    deployment.finish(has_changes, accepts_warning)
+}
+
+/// Returns the named nodes and the others. Without a name, all nodes are selected.
+fn select_hosts<'s>(
+    spec: &'s ClusterSpec,
+    names: &[NodeName],
+) -> Result<(Vec<&'s NodeSpec>, Vec<&'s NodeSpec>), CliError> {
+    if let Some(unknown) = names.iter().find(|name| spec.node_named(name).is_none()) {
+        let known: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
+        return Err(CliError::Usage(format!(
+            "--host {unknown}: there is no such node; write one of: {}",
+            known.join(", ")
+        )));
+    }
+
+    let is_selected = |node: &&NodeSpec| names.is_empty() || names.contains(&node.name);
+    Ok(spec.nodes.iter().partition(is_selected))
 }
 
 struct Deployment<'a> {
@@ -137,12 +174,17 @@ struct Deployment<'a> {
     folder: &'a ClusterFolder,
     spec: &'a ClusterSpec,
     packages: &'a [Package],
-    /// One connection for each node of `spec`, in the same order.
+    /// One connection for each selected host.
     connections: &'a [Connection],
     cluster: Cluster<'a>,
 }
 
 impl<'a> Deployment<'a> {
+    /// Whether `--host` leaves some hosts out.
+    const fn is_partial(&self) -> bool {
+        self.connections.len() < self.spec.nodes.len()
+    }
+
     /// Names each host whose restart would have to wait for a provider's route.
     fn warn_of_other_receivers(&self, hosts: &[Host<'_>]) -> Result<(), CliError> {
         // A cluster that does not run has no clients.
@@ -153,11 +195,9 @@ impl<'a> Deployment<'a> {
         let restarted = hosts
             .iter()
             .filter(|host| host.plan.activation > Activation::Reload);
-        for node in restarted.map(|host| &host.connection.node) {
-            if now.owned_by(node).is_empty()
-                && let Some(why) = now.clients_at(node)
-            {
-                output::line(&format!("{} cannot restart now: {why}", node.name))?;
+        for host in restarted {
+            if let Some(line) = now.restart_delay(&host.connection.node) {
+                output::line(&line)?;
             }
         }
         Ok(())
@@ -174,20 +214,22 @@ impl<'a> Deployment<'a> {
         }
         self.folder.update_hosts()?;
 
-        let surveys = self.connections.iter().map(|connection| {
+        let survey = |connection: &'a Connection| {
             let wanted = WantedHost::read(self.folder, &connection.node.name)?;
             let survey = Survey::take(connection, &wanted, self.packages)?;
             Ok((connection, wanted, survey))
-        });
-        let surveys = all_or_refuse(self.spec, surveys)?;
+        };
+        let surveys = all_or_refuse(self.connections.iter().map(|it| (&it.node, survey(it))))?;
 
-        let may_found = surveys.iter().any(|(_, wanted, _)| wanted.may_found);
-        let has_data = surveys.iter().any(|(.., survey)| survey.has_joined());
+        // A host that is left out may have the data of a cluster.
+        let may_found = !self.is_partial() && surveys.iter().any(|(_, it, _)| it.may_found);
+        let has_data = self.is_partial() || surveys.iter().any(|(.., it)| it.has_joined());
         let options = PlanOptions {
             packages: self.packages,
             overwrites: self.arguments.overwrite,
             has_firewall: !self.arguments.no_firewall,
             lacks_redis,
+            format: state.as_ref().map(|state| Format(state.format)),
         };
 
         let hosts = surveys.into_iter().map(|(connection, wanted, survey)| {
@@ -201,17 +243,16 @@ impl<'a> Deployment<'a> {
                 },
             };
             let owner = admission::owner(self.folder, self.spec, node, &survey);
-            admission::check(&node.name, &survey, owner, membership)?;
-
-            let plan = HostPlan::new(wanted, &survey, options)?;
-            Ok(Host { connection, plan })
+            let plan = admission::check(&node.name, &survey, owner, membership)
+                .and_then(|()| HostPlan::new(wanted, &survey, options));
+            (node, plan.map(|plan| Host { connection, plan }))
         });
-        all_or_refuse(self.spec, hosts)
+        all_or_refuse(hosts)
     }
 
     /// Takes a backup, and reports the cluster's health.
-    fn finish(&self, has_changes: bool) -> Result<Exit, CliError> {
-        let health = self.cluster.wait_until_good(has_changes);
+    fn finish(&self, has_changes: bool, accepts_warning: bool) -> Result<Exit, CliError> {
+        let health = self.cluster.wait_until_good(has_changes, accepts_warning);
 
         if self.cluster.agreed_spec()? == read_folder_spec(self.folder)? {
             // The authority's key may be kept elsewhere, which fails only the trial restore.
@@ -228,19 +269,27 @@ impl<'a> Deployment<'a> {
             );
         }
 
-        output::escaped(&format!("GOOD: {}", health?))?;
+        let now = self.cluster.snapshot().ok();
+        if let Some(until) = now.and_then(|now| now.health.format_held_until_ms) {
+            output::line(&format!(
+                "You can go back with the previous package until {}. `twinsite upgrade finish` \
+                 ends that earlier.",
+                format::time(until)
+            ))?;
+        }
+
+        output::escaped(&health?)?;
         Ok(Exit::Done)
     }
 }
 
 /// Returns the results for all nodes, or an error with one line for each failed host.
-fn all_or_refuse<T>(
-    spec: &ClusterSpec,
-    results: impl Iterator<Item = Result<T, String>>,
+fn all_or_refuse<'n, T>(
+    results: impl Iterator<Item = (&'n NodeSpec, Result<T, String>)>,
 ) -> Result<Vec<T>, CliError> {
     let mut values = Vec::new();
     let mut problems = Vec::new();
-    for (node, result) in spec.nodes.iter().zip(results) {
+    for (node, result) in results {
         match result {
             Ok(value) => values.push(value),
             Err(problem) => problems.push(format!("{} ({}): {problem}", node.name, node.peer.ip())),

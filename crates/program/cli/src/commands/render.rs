@@ -23,7 +23,7 @@ pub(super) fn run(command: &RenderCommand) -> Result<Exit, CliError> {
         RenderCommand::ConfigJs(of) => vec![config_js::render(&known, known.upstream(&of.name)?)?],
         RenderCommand::Firewall(of) => {
             let name = of.name.as_deref().map_or_else(|| known.local_name(), Ok)?;
-            vec![firewall::render(&known, &known.host(name)?)?]
+            vec![firewall::render(&known, &known.host(name)?, of.managed)?]
         }
         RenderCommand::Systemd(of) => systemd::render(&known, &known.host(&of.name)?),
         RenderCommand::Prometheus(_) => vec![prometheus::render(&known)],

@@ -4,6 +4,7 @@ use super::administer::backup::{BackupArguments, RestoreArguments};
 use super::administer::bootstrap::{InitArguments, InviteArguments, JoinArguments};
 use super::administer::certificates_arguments::{CertificatesCommand, CertifyArguments};
 use super::administer::server_certificates::ServerCertificateCommand;
+use super::administer::upgrade::UpgradeCommand;
 use super::arguments::{
     AbortArguments, CheckArguments, CompareArguments, DemoArguments, ExplainArguments,
     MeetingArguments, MoveArguments, NodeArguments, QueryArguments, RecoverArguments,
@@ -53,7 +54,7 @@ Every day:
 Inspect:       events, top, watch, rto, support-bundle
 Control:       pause, resume, abort, breaker, sessions, redis
 Configure:     spec, certificate, notify, render, adapt, schema
-Hosts:         check, members, invite, join, credentials
+Hosts:         check, members, invite, join, credentials, upgrade
 Disasters:     backup, recover, restore
 Rehearse:      rehearse, drill, lab, shadow, simulate-provider, sim
 Services:      node, reload, guardian, redis-endpoint
@@ -98,6 +99,9 @@ pub enum CliCommand {
     /// Set up or update all hosts through SSH: the package, the files of the cluster folder, Redis
     /// and the firewall
     Deploy(DeployArguments),
+    /// Finish an upgrade that `twinsite deploy` has installed
+    #[command(subcommand)]
+    Upgrade(UpgradeCommand),
     /// Send one host its files over the network, using a single-use token
     Invite(InviteArguments),
     /// Fetch this host's files with a token from `twinsite invite`
@@ -158,7 +162,8 @@ floating IP.")]
     /// List recent outages and moves of the floating IPs, with the duration of each step
     #[command(after_help = "Examples:
   twinsite events
-  twinsite events --json | jq '.[0].steps'")]
+  twinsite events --json | jq '.[0].steps'
+  twinsite events --json | jq '.[].outages[]'")]
     Events(QueryArguments),
     /// Show the measured recovery times of failovers and switchovers, phase by phase
     #[command(after_help = "Examples:

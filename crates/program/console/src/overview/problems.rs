@@ -132,7 +132,8 @@ fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
         ));
     } else if !missing.is_empty() && !alarms.iter().any(|alarm| alarm.name == "redundancy-lost") {
         // The leader raises its alarm only after a delay, and only for voters.
-        let remedy = "Run `systemctl status twinsite-node` on those hosts.";
+        let remedy = "Check the power and network of those hosts, and then `systemctl status \
+                      twinsite-node` there.";
         found.push(problem(
             Severity::Warning,
             format!("Missing: {missing}"),

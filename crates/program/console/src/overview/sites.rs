@@ -20,6 +20,8 @@ pub(crate) struct Site {
     pub upstreams: Vec<UpstreamSummary>,
     /// Number of upstreams, including those that are not listed.
     pub upstream_count: usize,
+    /// Whether all its upstreams are unhealthy.
+    pub lacks_upstream: bool,
 }
 
 /// A node of the cluster.
@@ -74,6 +76,12 @@ pub(super) fn sites(view: &ClusterView<'_>) -> Vec<Site> {
             .filter(|upstream| upstream.site == name);
         let upstream_count = upstreams.clone().count();
 
+        // A database's replica fails the probes of the primary on purpose.
+        let is_down = |it: &v1::UpstreamState| {
+            it.verdict() == v1::Verdict::Unhealthy && !it.not_primary && !it.not_replica
+        };
+        let lacks_upstream = upstream_count > 0 && upstreams.clone().all(is_down);
+
         // A short list keeps its order, so that no row jumps.
         let is_first = |it: &&v1::UpstreamState| {
             upstream_count <= UPSTREAMS_MAX || it.verdict() != v1::Verdict::Healthy
@@ -103,6 +111,7 @@ pub(super) fn sites(view: &ClusterView<'_>) -> Vec<Site> {
                 .collect(),
             upstreams: listed.take(UPSTREAMS_MAX).map(summary).collect(),
             upstream_count,
+            lacks_upstream,
         }
     };
     site_names(view.state).into_iter().map(site).collect()

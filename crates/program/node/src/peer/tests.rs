@@ -229,12 +229,16 @@ async fn the_leader_passes_open_alarms_between_members() {
     let subject = "subject".to_owned();
     let name = "name".to_owned();
     let title = "title".to_owned();
-    let open = vec![super::OpenAlarm {
+    let alarms = vec![super::OpenAlarm {
         subject,
         name,
         title,
         is_ending: false,
+        is_delivered: true,
+        part_of: Some("redundancy-lost"),
     }];
+    let outages = vec!["an outage".to_owned()];
+    let open = super::SentMessages { alarms, outages };
 
     let exchange = async |caller, term, alarms| {
         served
@@ -251,7 +255,8 @@ async fn the_leader_passes_open_alarms_between_members() {
         "in that term"
     ));
     exchange(served.id(1), 7, open.clone()).await.unwrap();
-    assert_eq!(exchange(served.id(2), 7, Vec::new()).await, Ok(open));
+    let nothing = super::SentMessages::default();
+    assert_eq!(exchange(served.id(2), 7, nothing).await, Ok(open));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

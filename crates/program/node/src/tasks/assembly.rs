@@ -26,7 +26,7 @@ use super::traffic::moved_calls::MovedCalls;
 use super::traffic::redis::{LocalRedisDriver, serve_endpoint};
 use super::traffic::restarting::InstanceRestarter;
 use super::traffic::{acme, dynamic_upstreams, file_roots, passive, ticket_keys, writers};
-use super::{exclusions, founding, known_spec, last_activity};
+use super::{exclusions, founding, host_setup, known_spec, last_activity};
 use crate::error::NodeError;
 use crate::incident::{IncidentSender, LocalIncarnation};
 use std::path::Path;
@@ -43,7 +43,7 @@ use twinsite_cluster_tasks::{
 use twinsite_consensus::{RaftStopReason, TokioRuntime};
 use twinsite_health::MediaProbes;
 use twinsite_node_config::config::HostConfig;
-use twinsite_node_config::service_manager;
+use twinsite_node_config::{format_hold, service_manager};
 
 /// Time that a node waits for its guardian, at start-up and after losing it.
 pub(super) const GUARDIAN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -247,6 +247,7 @@ impl Assembly {
             obstacles: obstacles.clone(),
             permits,
             has_program: loaded.node.program.is_some(),
+            format_held_until: format_hold::end(&loaded.node),
         };
 
         let sender = Arc::new(KernelProbeSender::new(loaded.node.dial.clone()));
@@ -353,6 +354,9 @@ impl Assembly {
         let storing =
             known_spec::keep_stored(config.clone(), node.raft.clone(), node.quorum.clone());
         tasks.optional("the copy of the specification", storing);
+
+        let following = host_setup::firewall::keep_current(config.clone(), Arc::clone(shared));
+        tasks.optional("the rules of the firewall", following);
 
         let storing =
             exclusions::keep_stored(config.data.clone(), node.raft.membership_check().clone());

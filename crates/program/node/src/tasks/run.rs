@@ -209,6 +209,7 @@ async fn run_node(
     let shared = Arc::new(NodeShared {
         name: loaded.me.name.clone(),
         sessions,
+        sessions_at_start: loaded.spec.sessions.clone(),
         connections: Connections::default(),
         relay: proxy.clone().map(start_relay),
         proxy,

@@ -11,6 +11,7 @@ use super::api::NodeBackend;
 use super::api::callers::{CallerAuthoriser, Port};
 use super::api::health::report_serving_status;
 use super::drills::runner::ClusterAccess;
+use super::host_setup::ports::{self, MovableListener, ServerListeners};
 use super::monitor::metrics;
 use super::shared::NodeShared;
 use super::task_set::TaskSet;
@@ -107,8 +108,15 @@ pub(super) fn start(
 ) -> Result<(), NodeError> {
     let cluster = loaded.spec.cluster.clone();
     let callers = CallerAuthoriser::new(cluster, shared.node.raft.clone());
-    start_peer_server(tasks, listeners.peer, loaded, shared, callers.clone())?;
-    start_api_server(tasks, listeners.api, loaded, shared, hub, callers)?;
+    let movable = ServerListeners {
+        peer: MovableListener::new(Arc::new(listeners.peer)),
+        api: MovableListener::new(Arc::new(listeners.api)),
+    };
+    start_peer_server(tasks, &movable.peer, loaded, shared, callers.clone())?;
+    start_api_server(tasks, &movable.api, loaded, shared, hub, callers)?;
+
+    let following = ports::keep_current(movable, Arc::clone(shared));
+    tasks.optional("the node's own ports", following);
 
     let stop = &shared.node.stop;
     if let Some(listener) = listeners.announce {
@@ -137,7 +145,7 @@ pub(super) fn start(
 /// names the sender.
 fn start_peer_server(
     tasks: &mut TaskSet,
-    listener: TcpListener,
+    listener: &MovableListener,
     loaded: &HostConfig,
     shared: &NodeShared,
     callers: CallerAuthoriser,
@@ -171,8 +179,12 @@ fn start_peer_server(
         .add_service(peer::serve(deps));
 
     // The relay's links share this port, but do not use gRPC.
-    let accepted = secured(incoming(listener, "peer"), &shared.credentials, Port::Peer)?
-        .inspect_ok(|_| record_task_progress());
+    let accepted = secured(
+        incoming(listener.subscribe(), "peer"),
+        &shared.credentials,
+        Port::Peer,
+    )?
+    .inspect_ok(|_| record_task_progress());
     let relay = shared.relay.clone();
     let accepted = accepted
         .try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &callers))));
@@ -197,7 +209,7 @@ fn start_peer_server(
 /// publishes the changes of the state to the clients that watch it.
 fn start_api_server(
     tasks: &mut TaskSet,
-    listener: TcpListener,
+    listener: &MovableListener,
     loaded: &HostConfig,
     shared: &Arc<NodeShared>,
     hub: WatchHub,
@@ -237,8 +249,12 @@ fn start_api_server(
         .accept_http1(true)
         .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
         .add_routes(routes);
-    let accepted = secured(incoming(listener, "api"), &shared.credentials, Port::Api)?
-        .inspect_ok(|_| record_task_progress());
+    let accepted = secured(
+        incoming(listener.subscribe(), "api"),
+        &shared.credentials,
+        Port::Api,
+    )?
+    .inspect_ok(|_| record_task_progress());
 
     let supervisor = &shared.node.supervisor;
     let stopped = shared.node.stop.clone().cancelled_owned();

@@ -29,6 +29,8 @@ pub(super) struct NodeShared {
     pub name: NodeName,
     /// Room placements.
     pub sessions: Sessions,
+    /// The settings with which `sessions` runs.
+    pub sessions_at_start: twinsite_model::spec::SessionsSpec,
     /// The connections of floating IPs, here and on the other nodes.
     pub connections: Connections,
     /// The data plane; a witness has none.

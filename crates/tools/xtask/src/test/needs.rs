@@ -2,13 +2,15 @@
 //! under `CI`.
 
 use crate::prerequisites::Need::{
-    self, Debian, DebianRoot, MediaWorker, NodeJs, Npm, PythonGrpc, PythonRedis, SecondProgram,
+    self, Debian, DebianRoot, MediaWorker, NodeJs, Npm, PreviousPackage, PythonGrpc, PythonRedis,
+    SecondProgram,
 };
 
 const ANSIBLE: Need = Debian("ansible-playbook", "ansible-core");
 const BUILDAH: Need = Debian("buildah", "buildah");
 const CADDY: Need = Debian("caddy", "caddy");
 const CHROMIUM: Need = Debian("chromium", "chromium");
+const COMPOSE: Need = Debian("docker-compose", "docker-compose");
 const COTURN: Need = Debian("turnserver", "coturn");
 const CURL: Need = Debian("curl", "curl");
 const ETCD: Need = Debian("etcd", "etcd-server");
@@ -32,6 +34,7 @@ const NGINX_STREAM: Need = Debian(
 const OPENSSL: Need = Debian("openssl", "openssl");
 const PATRONI: Need = Debian("patroni", "patroni");
 const PEBBLE: Need = Debian("pebble", "pebble");
+const PODMAN: Need = Debian("podman", "podman");
 const POSTGRESQL: Need = Debian("psql", "postgresql");
 const PROMTOOL: Need = Debian("promtool", "prometheus");
 const PYTHON: Need = Debian("python3", "python3");
@@ -40,6 +43,7 @@ const PYTHON_ETCD: Need = Debian(
     "python3-etcd",
 );
 const REDIS: Need = Debian("redis-server", "redis-server");
+const RUNC: Need = Debian("runc", "runc");
 const SCP: Need = Debian("scp", "openssh-client");
 const SCRIPT: Need = Debian("script", "bsdutils");
 const SFTP: Need = Debian("/usr/lib/openssh/sftp-server", "openssh-sftp-server");
@@ -98,8 +102,13 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
         "operation::lifecycle",
         &[IP, NFT, SCP, CURL, PEBBLE, DebianRoot],
     ),
+    ("operation::lifecycle::upgrade", &[PreviousPackage]),
     ("operation::monitoring::rules", &[PROMTOOL]),
     ("operation::package", &[BUILDAH, DebianRoot]),
+    (
+        "operation::package::three_hosts_in_containers_fail_over",
+        &[IP, CURL, JQ, REDIS, COMPOSE, PODMAN, RUNC],
+    ),
     ("operation::playbooks", &[IP, ANSIBLE, DebianRoot]),
     (
         "operation::rendered",

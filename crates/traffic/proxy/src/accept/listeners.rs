@@ -6,7 +6,6 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsFd;
 use std::time::Duration;
-use twinsite_model::spec::Scheme;
 
 /// Length of the accept queue of each listener.
 pub(crate) const BACKLOG: i32 = 1_024;
@@ -43,23 +42,12 @@ pub fn configure_listener(listener: impl AsFd) -> io::Result<()> {
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER))
 }
 
-/// Binds one set of listeners per core on the node's own addresses. The kernel spreads connections
-/// over them.
-pub(crate) fn listeners(
-    own: &[(Scheme, SocketAddr)],
-    cores: usize,
-) -> Result<Vec<Vec<(Scheme, TcpListener)>>, ProxyError> {
+/// Binds one listener for each core. The kernel spreads connections over them.
+pub(crate) fn listeners(address: SocketAddr, cores: usize) -> Result<Vec<TcpListener>, ProxyError> {
     // Bind exclusively first. With `SO_REUSEPORT` from the start, an address held by another
     // twinsite process would be shared.
-    for (_, address) in own {
-        drop(listener(*address, false)?);
-    }
-    let of_core = |_| {
-        own.iter()
-            .map(|(scheme, address)| Ok((*scheme, listener(*address, true)?)))
-            .collect()
-    };
-    (0..cores).map(of_core).collect()
+    drop(listener(address, false)?);
+    (0..cores).map(|_| listener(address, true)).collect()
 }
 
 pub(crate) fn listener(address: SocketAddr, shared: bool) -> Result<TcpListener, ProxyError> {

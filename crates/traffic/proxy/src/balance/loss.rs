@@ -94,7 +94,7 @@ impl StreamWatcher {
             self.change = Box::pin(next_change(changes));
         }
 
-        if self.load.has_vanished() {
+        if self.load.ends_requests() {
             self.patience.poll_expired(cx)
         } else {
             self.patience.reset();

@@ -47,7 +47,7 @@ impl<'t> RoomLookup<'_, 't> {
         if self.table.keeps_rooms(self.route, upstream) {
             return true;
         }
-        if upstream.load.is_lost() {
+        if upstream.load.is_lost_or_overdue() {
             return false;
         }
 

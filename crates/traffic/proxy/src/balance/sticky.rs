@@ -100,8 +100,8 @@ impl Affinity {
             Entry::Room(room) => core.live.upstream_of(room).is_some(),
             Entry::Upstream(_) => self.sid.is_some(),
         };
-        let is_usable =
-            table.keeps_rooms(route, upstream) || (!upstream.load.is_lost() && has_session());
+        let is_usable = table.keeps_rooms(route, upstream)
+            || (!upstream.load.is_lost_or_overdue() && has_session());
         is_usable.then_some(upstream)
     }
 

@@ -9,7 +9,8 @@ use crate::route::table::TableUpdate;
 use parking_lot::MutexGuard;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use twinsite_model::{State, UpstreamName};
+use std::sync::atomic::Ordering;
+use twinsite_model::{State, UpstreamName, WallTime};
 
 /// Number of unhealthy upstreams that one review checks without a change. A hung upstream is lost
 /// by time alone.
@@ -22,6 +23,8 @@ pub(super) struct ReviewQueue {
     changed: BTreeSet<usize>,
     /// The upstream with which the turn continues.
     next: usize,
+    /// The upstreams whose drain was overdue at the last review.
+    overdue: BTreeSet<UpstreamName>,
 }
 
 impl Proxy {
@@ -86,6 +89,25 @@ impl Proxy {
         }
         // The next `review_upstreams` checks whether the unhealthy ones among these are lost.
         reviews.changed.extend(affected);
+    }
+
+    /// Closes the connections to each upstream whose drain has passed its deadline, if each of its
+    /// routes has a healthy alternative. Call it several times a second.
+    pub fn review_drains(&self, now: WallTime) {
+        let mut reviews = self.reviews();
+        let table = self.inner.table.load();
+        let overdue: BTreeSet<_> = table.overdue_drains(now).cloned().collect();
+
+        let names = overdue.union(&reviews.overdue);
+        for upstream in names.filter_map(|name| table.upstream(name)) {
+            let is_overdue = overdue.contains(&upstream.name);
+            upstream
+                .load
+                .is_overdue
+                .store(is_overdue, Ordering::Relaxed);
+            upstream.load.set_given_up(table.gives_up(upstream));
+        }
+        reviews.overdue = overdue;
     }
 
     /// Says whether the probes of an upstream fail to connect. While they do, its tunnels and quiet

@@ -37,7 +37,7 @@ use twinsite_model::spec::{
 };
 use twinsite_model::{
     FloatingIpName, RouteName, SharedMap, SiteName, State, TicketSecret, UpstreamName, Verdict,
-    rendezvous,
+    WallTime, rendezvous,
 };
 
 /// Immutable once published. A copy shares all large parts.
@@ -108,6 +108,8 @@ pub(crate) struct UpstreamLoad {
     /// Whether the upstream is given up, and tunnels to it must end.
     pub(crate) given_up: watch::Sender<bool>,
     pub(crate) loss: LossDetector,
+    /// Whether the deadline of the upstream's drain has passed.
+    pub(crate) is_overdue: AtomicBool,
     /// Ejection state on this node.
     pub(crate) outlier_detector: OutlierDetector,
     pub(crate) slow_start_state: SlowStart,
@@ -124,6 +126,7 @@ impl Default for UpstreamLoad {
             tunnels: AtomicU32::new(0),
             given_up: watch::Sender::new(false),
             loss: LossDetector::default(),
+            is_overdue: AtomicBool::new(false),
             outlier_detector: OutlierDetector::default(),
             slow_start_state: SlowStart::default(),
             was_unhealthy: AtomicBool::new(false),
@@ -157,9 +160,19 @@ impl UpstreamLoad {
         self.loss.is_lost()
     }
 
-    /// Whether the running requests must end: the upstream is given up, and its host is silent.
-    pub(crate) fn has_vanished(&self) -> bool {
-        self.loss.has_vanished() && *self.given_up.borrow()
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.is_overdue.load(Ordering::Relaxed)
+    }
+
+    /// Whether open sessions are no reason to stay at the upstream.
+    pub(crate) fn is_lost_or_overdue(&self) -> bool {
+        self.is_lost() || self.is_overdue()
+    }
+
+    /// Whether the running requests must end: the upstream is given up, and its host is silent or
+    /// its drain is overdue.
+    pub(crate) fn ends_requests(&self) -> bool {
+        (self.loss.has_vanished() || self.is_overdue()) && *self.given_up.borrow()
     }
 
     pub(crate) fn set_given_up(&self, given_up: bool) {
@@ -353,22 +366,33 @@ impl RoutingTable {
             .map(|index| &self.upstreams[index])
     }
 
+    /// Returns the draining upstreams whose deadline has passed.
+    pub(crate) fn overdue_drains(&self, now: WallTime) -> impl Iterator<Item = &UpstreamName> {
+        let drains = self.state.drains.iter();
+        let overdue = drains.filter(move |(_, drain)| drain.deadline.is_some_and(|at| at <= now));
+        overdue.map(|(name, _)| name)
+    }
+
     /// Whether a room stays at the upstream even without tunnels.
     pub(crate) fn keeps_rooms(&self, route: &Route, upstream: &Upstream) -> bool {
         self.set_keeps_rooms(route.selection.set, upstream)
     }
 
     fn set_keeps_rooms(&self, set: usize, upstream: &Upstream) -> bool {
-        !self.unhealthy.contains_key(&upstream.index) || self.sets[set].is_all_bad()
+        let set = &self.sets[set];
+        if self.unhealthy.contains_key(&upstream.index) {
+            set.is_all_bad()
+        } else {
+            !(upstream.load.is_overdue() && set.has_healthy_member())
+        }
     }
 
-    /// Whether the tunnels to an upstream must close: it is lost, and each of its routes has an
-    /// alternative. The node's orders decide for the servers of a route with `primary_only`.
+    /// Whether the tunnels to an upstream must close: it is lost or its drain is overdue, and each
+    /// of its routes has an alternative. For a lost server of a route with `primary_only`, the
+    /// node's orders decide.
     pub(crate) fn gives_up(&self, upstream: &Upstream) -> bool {
-        if upstream.may_be_replica {
-            return false;
-        }
-        upstream.load.is_lost()
+        let is_lost = upstream.load.is_lost() && !upstream.may_be_replica;
+        (is_lost || upstream.load.is_overdue())
             && !upstream
                 .sets
                 .iter()

@@ -60,7 +60,7 @@ pub(crate) struct WorkerConfig {
     pub(crate) sids: Arc<SidTable>,
     pub(crate) tls: Arc<Tls>,
     pub(crate) passwords: Arc<PasswordChecker>,
-    pub(crate) listeners: Vec<(Scheme, std::net::TcpListener)>,
+    pub(crate) listeners: mpsc::UnboundedReceiver<NewListener>,
     pub(crate) own: Arc<Group>,
     pub(crate) assigned: mpsc::UnboundedReceiver<AcceptedConnection>,
     pub(crate) cores: Cores,
@@ -68,12 +68,18 @@ pub(crate) struct WorkerConfig {
     /// Index of the core.
     pub(crate) number: usize,
     pub(crate) access_log: Option<AccessLog>,
-    /// Cancelled to stop accepting at the node's own addresses.
-    pub(crate) accept_stop: CancellationToken,
-    /// Held until this core's listeners are closed.
-    pub(crate) open: TaskTrackerToken,
     /// Cancelled to stop the worker.
     pub(crate) stop: CancellationToken,
+}
+
+/// A core's listener at one of the node's own addresses.
+pub(crate) struct NewListener {
+    pub(crate) scheme: Scheme,
+    pub(crate) socket: std::net::TcpListener,
+    /// Cancelled to close the listener.
+    pub(crate) stop: CancellationToken,
+    /// Held until the listener is closed.
+    pub(crate) open: TaskTrackerToken,
 }
 
 /// Nice value of a worker relative to the rest of the node. Each step gives the other threads about
@@ -99,12 +105,13 @@ pub(crate) fn run(config: WorkerConfig) -> io::Result<()> {
     let runtime = Builder::new_current_thread()
         .enable_all()
         .build_local(LocalOptions::default())?;
-    runtime.block_on(work(config))
+    runtime.block_on(work(config));
+    Ok(())
 }
 
 /// Builds the core's state, starts its listeners, and does its periodic work until `stop` is
-/// cancelled. Fails only if a listener cannot be registered with the runtime.
-async fn work(config: WorkerConfig) -> io::Result<()> {
+/// cancelled.
+async fn work(config: WorkerConfig) {
     let WorkerConfig {
         options,
         rooms,
@@ -115,15 +122,13 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
         sids,
         tls,
         passwords,
-        listeners,
+        mut listeners,
         own,
         assigned,
         cores,
         admission,
         number,
         access_log,
-        accept_stop,
-        open,
         stop,
     } = config;
 
@@ -163,25 +168,21 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
         options,
     });
 
-    for (scheme, listener) in listeners {
+    let start_listener = |new: NewListener| {
         let listener = CoreListener {
-            listener: TcpListener::from_std(listener)?,
-            scheme,
+            listener: TcpListener::from_std(new.socket)?,
+            scheme: new.scheme,
             core: Rc::clone(&core),
             own: Arc::clone(&own),
             cores: cores.clone(),
-            _open: open.clone(),
+            _open: new.open,
         };
-        let accept_stop = accept_stop.clone();
         tokio::task::spawn_local(async move {
-            accept_stop.run_until_cancelled(listener.listen()).await;
+            new.stop.run_until_cancelled(listener.listen()).await;
             listener.close();
         });
-    }
-
-    // Shutdown waits until all clones of `open` are dropped. Only the listeners may keep one,
-    // because this function runs on after they have closed.
-    drop(open);
+        io::Result::Ok(())
+    };
 
     // From now on, listeners of floating IPs can accept on this core.
     cores.set_runtime(number);
@@ -192,7 +193,12 @@ async fn work(config: WorkerConfig) -> io::Result<()> {
     let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
     loop {
         tokio::select! {
-            () = stop.cancelled() => return Ok(()),
+            () = stop.cancelled() => return,
+            Some(new) = listeners.recv() => {
+                if let Err(error) = start_listener(new) {
+                    tracing::error!(%error, "a listener could not be started");
+                }
+            }
             _ = sweeps.tick() => {
                 core.pool.sweep(core.table().limits.idle_per_upstream_max);
 

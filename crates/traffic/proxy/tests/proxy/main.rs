@@ -17,6 +17,7 @@ mod dying_upstreams;
 mod endings;
 mod fixture;
 mod forwarding;
+mod maintenance;
 mod mixed_ports;
 mod outcomes;
 mod pooling;

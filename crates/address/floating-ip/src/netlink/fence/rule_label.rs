@@ -28,10 +28,15 @@ pub(crate) struct RuleLabel {
 }
 
 impl RuleLabel {
+    /// Returns the comment, if the rule has one.
+    pub(crate) fn text(&self) -> Option<&str> {
+        let text = str::from_utf8(self.comment.get(2..)?).ok()?; // after the type and the length
+        Some(text.trim_end_matches('\0'))
+    }
+
     /// Returns the address whose packets this rule leads to a gate; `None` for any other rule.
     pub(crate) fn gated_address(&self) -> Option<IpAddr> {
-        let text = str::from_utf8(self.comment.get(2..)?).ok()?; // after the type and the length
-        let (name, address) = text.trim_end_matches('\0').rsplit_once(' ')?;
+        let (name, address) = self.text()?.rsplit_once(' ')?;
         if !is_base_chain(&self.chain) || !ENTRY_RULES.contains(&name) {
             return None;
         }

@@ -58,6 +58,10 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
             kind: FaultKind::DiskSpace,
             ..
         } => "With a full disk, that node may stop.",
+        Alarm::NodeDegraded {
+            kind: FaultKind::Firewall,
+            ..
+        } => "That host may shut clients or nodes out, or leave an internal port open.",
         Alarm::NodeDegraded { .. } => {
             "That node may fail some clients, and is the last choice in a failover."
         }
@@ -88,8 +92,8 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             let missing: Vec<_> = missing.iter().map(|node| name(*node)).collect();
             (
                 format!("{} missing; {}", missing.join(", "), tolerance(*tolerated)),
-                "Restore the missing nodes first: `systemctl status twinsite-node` on their \
-                 hosts shows the cause.",
+                "Restore the missing nodes first: check the power and network of their hosts, \
+                 and then `systemctl status twinsite-node` there.",
             )
         }
         Alarm::NoStandby { ip } => (

@@ -3,11 +3,12 @@
 use crate::cluster::{Cluster, GRA_1, GRA_2, PacketWay, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
 use twinsite_controller::{
-    Alarm, Forecast, Headline, NodeReport, OperatorAction, PathQuality, Summary,
+    Alarm, Forecast, Headline, Input, NodeReport, OperatorAction, PathQuality, ReleaseSource,
+    Summary,
 };
 use twinsite_model::spec::{HumanDuration, ProviderKind};
 use twinsite_model::{
-    BootTime, Command, MoveKind, MoveRequest, MoveTarget, NodeId, Outcome, Profile, Step,
+    BootTime, Command, MoveKind, MoveRequest, MoveTarget, NodeId, Outcome, Profile, Revision, Step,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -352,4 +353,73 @@ fn a_port_that_is_closed_at_every_private_address_is_only_untested() {
         untested[0].contains("gra-2: no probe reaches port 80"),
         "{untested:?}"
     );
+}
+
+#[test]
+fn a_new_owner_that_restarts_keeps_the_route_that_is_on_its_way() {
+    for is_unprepared in [false, true] {
+        let mut cluster = routed();
+        cluster.provider.slow = true;
+        begin_move(&mut cluster, SBG_1);
+        cluster.run_until_within("the call", 20 * SECOND, |it| it.provider.busy);
+
+        let crashed = cluster.owner().unwrap();
+        cluster.silent.insert(SBG_1);
+        cluster.release(&ip(), &crashed, ReleaseSource::Guardian);
+        cluster.run(SECOND);
+
+        // The leader records the new process from its first report.
+        let mut first = cluster.report(SBG_1);
+        first.incarnation.0 += 1;
+        if is_unprepared {
+            first.not_ready = Some("no upstream has been probed yet".to_owned());
+            first.applied = Revision(1);
+        }
+        cluster.send(Input::Report(Box::new(first)));
+        cluster.silent.remove(&SBG_1);
+        cluster.run(2 * SECOND);
+
+        let owner = cluster.owner().unwrap();
+        assert!(owner.token > crashed.token);
+        assert_eq!(owner.node, SBG_1, "unprepared: {is_unprepared}");
+    }
+}
+
+#[test]
+fn the_wait_for_an_earlier_task_is_no_measurement_of_the_provider() {
+    let mut cluster = routed();
+    cluster.provider.slow = true;
+    begin_move(&mut cluster, SBG_1);
+    cluster.run_until_within("the call", 20 * SECOND, |it| it.provider.busy);
+    cluster.silent.insert(SBG_1);
+    cluster.run(30 * SECOND);
+
+    // This stands for a former move of whose end no failure is recorded.
+    cluster.commit(Command::ResetBreaker);
+    cluster.provider.slow = false;
+    cluster.provider.busy = false;
+    assert_eq!(finish_move(&mut cluster), Outcome::Verified);
+
+    let owner = cluster.owner_node().unwrap();
+    let result = cluster.core.state.move_result(&ip(), owner).unwrap();
+    assert_eq!(result.took, None);
+}
+
+#[test]
+fn an_owner_that_restarts_with_a_fault_of_its_own_loses_the_route() {
+    let mut cluster = routed();
+    let crashed = cluster.owner().unwrap();
+    cluster.release(&ip(), &crashed, ReleaseSource::Guardian);
+    cluster.adjust_report = |report| {
+        if report.node == GRA_1 {
+            let view = report.floating_ips.entry(ip()).or_default();
+            view.unable = Some("another program has its port".to_owned());
+        }
+    };
+
+    let mut first = cluster.report(GRA_1);
+    first.incarnation.0 += 1;
+    cluster.send(Input::Report(Box::new(first)));
+    cluster.run(SECOND);
+    assert_eq!(cluster.owner_node(), Some(GRA_2));
 }

@@ -53,6 +53,21 @@ fn the_written_order_decides_and_a_fit_writer_stays() {
 }
 
 #[test]
+fn with_observe_only_only_an_operator_changes_the_writer() {
+    let mut cluster = with_writer(|_| {});
+    let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
+    spec.policy.observe_only = true;
+    cluster.commit(Command::ApplySpec { spec: spec.into() });
+
+    cluster.sick.insert("db-gra".to_owned());
+    cluster.run(5 * SECOND);
+    assert_eq!(active(&cluster), Some("db-gra"));
+
+    drain(&mut cluster, "db-gra");
+    cluster.run_until("a new writer", |it| active(it) == Some("db-sbg"));
+}
+
+#[test]
 fn the_last_acknowledgement_activates_a_choice() {
     let mut cluster = with_writer(|_| {});
     drain(&mut cluster, "db-gra");

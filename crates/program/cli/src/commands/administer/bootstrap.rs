@@ -377,7 +377,7 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
         profile: arguments.profile.into(),
         sites: arguments.sites.clone(),
         witness: arguments.witness.clone(),
-        instances: arguments.instances.clone(),
+        instances: merged_by_site(&arguments.instances),
         announced: arguments.announced.clone(),
         floating,
         redis: arguments.redis.clone(),
@@ -392,6 +392,18 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
             }
         }),
     }
+}
+
+/// Joins the values of options that name the same site.
+fn merged_by_site<T: Clone>(options: &[SiteValues<T>]) -> Vec<SiteValues<T>> {
+    let mut merged: Vec<SiteValues<T>> = Vec::new();
+    for option in options {
+        match merged.iter_mut().find(|it| it.site == option.site) {
+            Some(earlier) => earlier.members.extend_from_slice(&option.members),
+            None => merged.push(option.clone()),
+        }
+    }
+    merged
 }
 
 /// Prints a summary and the commands to run next.
@@ -606,6 +618,7 @@ pub fn certify(arguments: &CertifyArguments) -> Result<Exit, CliError> {
 }
 
 pub(crate) fn read_folder_spec(folder: &ClusterFolder) -> Result<ClusterSpec, CliError> {
+    folder.require_unambiguous()?;
     Ok(read_stored_cluster(&folder.spec_file())?)
 }
 
@@ -621,6 +634,17 @@ pub(crate) fn copy_command(files: &Path, host: IpAddr) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_options_for_the_instances_of_one_site_are_one_list() {
+        let parsed = |texts: &[&str]| -> Vec<SiteValues<IpAddr>> {
+            texts.iter().map(|text| text.parse().unwrap()).collect()
+        };
+        assert_eq!(
+            merged_by_site(&parsed(&["a=10.0.0.1", "b=10.0.0.2", "a=10.0.0.3"])),
+            parsed(&["a=10.0.0.1,10.0.0.3", "b=10.0.0.2"])
+        );
+    }
 
     #[test]
     fn copy_commands_are_quoted() {

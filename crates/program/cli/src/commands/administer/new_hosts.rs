@@ -11,6 +11,7 @@ use crate::error::{CliError, Exit};
 use crate::output;
 use std::net::{IpAddr, SocketAddr};
 use twinsite_api::{Client, v1};
+use twinsite_diagnostics::shell_path;
 use twinsite_model::spec::{
     self, FloatingIpSpec, HumanDuration, NodeKind, NodeSpec, RedisServerSpec,
 };
@@ -78,7 +79,28 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
     move_redis_server(&client, &new, former_ip).await?;
     move_entrance(&client, &new.name, arguments.second_address).await?;
     prepare_host(&folder, &client, &new, former_ip).await?;
+
+    if former_ip != new.peer.ip() {
+        warn_of_upstreams_at(&known, former_ip, &folder);
+    }
     deliver_files(&folder, &new, arguments.listen, arguments.patience).await
+}
+
+/// Names the upstreams at the address of a replaced host. Only the operator knows where they run
+/// now.
+fn warn_of_upstreams_at(spec: &ClusterSpec, former_ip: IpAddr, folder: &ClusterFolder) {
+    let file = shell_path(&folder.spec_file());
+    for upstream in &spec.upstreams {
+        let address = upstream.address.parse::<SocketAddr>();
+        if address.is_ok_and(|address| address.ip() == former_ip) {
+            anstream::eprintln!(
+                "warning: the upstream {} is still at {}, on the former host; change its address \
+                 in {file}, and run `twinsite apply {file}`",
+                upstream.name,
+                upstream.address
+            );
+        }
+    }
 }
 
 pub(super) async fn put_node(client: &Client, node: &NodeSpec) -> Result<Revision, CliError> {
@@ -211,10 +233,6 @@ async fn deliver_files(
             super::bootstrap::copy_command(&folder.host(&node.name), node.peer.ip())
         ))?;
     }
-
-    output::line(
-        "If the hosts use the firewall, run `systemctl reload twinsite-firewall` on each of them.",
-    )?;
     Ok(Exit::Done)
 }
 
@@ -248,6 +266,7 @@ pub(super) async fn add_at_site(
             };
             put_node(&client, &new).await?;
             output::line(&format!("{} has the id {}", new.name, new.id))?;
+            warn_of_new_drawbacks(&known, &agreed_spec(&client).await?);
             new
         }
     };
@@ -259,6 +278,16 @@ pub(super) async fn add_at_site(
     move_redis_server(&client, &new, former_ip).await?;
     prepare_host(&folder, &client, &new, former_ip).await?;
     deliver_files(&folder, &new, arguments.listen, arguments.patience).await
+}
+
+/// Prints the warnings that a new member has caused, such as an even number of voters.
+fn warn_of_new_drawbacks(before: &ClusterSpec, after: &ClusterSpec) {
+    let known = spec::validate::warnings(before);
+    for warning in spec::validate::warnings(after) {
+        if !known.contains(&warning) {
+            anstream::eprintln!("warning: {warning}");
+        }
+    }
 }
 
 /// Returns a new node with the next free name of a site, and the kind and ports of another node.

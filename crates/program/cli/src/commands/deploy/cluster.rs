@@ -9,7 +9,7 @@ use crate::error::CliError;
 use futures_util::future::join_all;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
@@ -30,7 +30,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Cluster<'a> {
     folder: &'a ClusterFolder,
-    connections: &'a [Connection],
+    /// The API addresses of all nodes.
+    endpoints: Vec<SocketAddr>,
+    /// The connections through which a request may go. A host that is down has none.
+    connections: Vec<&'a Connection>,
     /// The client of the last successful request.
     client: RefCell<Option<Client>>,
     runtime: Runtime,
@@ -45,10 +48,12 @@ pub(super) struct Snapshot {
 impl<'a> Cluster<'a> {
     pub(super) fn new(
         folder: &'a ClusterFolder,
-        connections: &'a [Connection],
+        spec: &ClusterSpec,
+        connections: Vec<&'a Connection>,
     ) -> Result<Self, CliError> {
         Ok(Self {
             folder,
+            endpoints: spec.nodes.iter().map(|node| node.api).collect(),
             connections,
             client: RefCell::default(),
             runtime: crate::runtime::runtime()?,
@@ -66,10 +71,10 @@ impl<'a> Cluster<'a> {
         }
 
         let mut file = client_file(self.folder, None)?;
-        file.endpoints = self.connections.iter().map(|it| it.node.api).collect();
+        file.endpoints.clone_from(&self.endpoints);
         file.members_file = None;
         self.block_on(async {
-            let tunnels = join_all(self.connections.iter().map(needed_tunnel)).await;
+            let tunnels = join_all(self.connections.iter().copied().map(needed_tunnel)).await;
             file.dial.0.extend(tunnels.into_iter().flatten());
             folder_client(self.folder, &file)
         })
@@ -131,8 +136,18 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Waits for a good headline, and returns its text.
-    pub(super) fn wait_until_good(&self, has_changes: bool) -> Result<String, CliError> {
+    /// Whether the headline is a warning now.
+    pub(super) fn has_warning(&self) -> bool {
+        self.snapshot()
+            .is_ok_and(|now| now.severity() == v1::Severity::Warning)
+    }
+
+    /// Waits for a good headline, or also for a warning. Returns the headline with its severity.
+    pub(super) fn wait_until_good(
+        &self,
+        has_changes: bool,
+        accepts_warning: bool,
+    ) -> Result<String, CliError> {
         crate::output::line("waiting for GOOD")?;
         let limit = if has_changes {
             SETTLE_TIMEOUT
@@ -140,15 +155,21 @@ impl<'a> Cluster<'a> {
             UNCHANGED_TIMEOUT
         };
 
-        let not_good =
-            |now: &Snapshot| (now.severity() != v1::Severity::Good).then(|| now.summary());
+        let not_good = |now: &Snapshot| match now.severity() {
+            v1::Severity::Good => None,
+            v1::Severity::Warning if accepts_warning => None,
+            _ => Some(now.summary()),
+        };
         let snapshot = self.wait_for(limit, not_good).map_err(|why| {
             CliError::Refused(format!(
                 "the hosts match the folder, but the cluster is not GOOD: {why} See `twinsite \
                  status`."
             ))
         })?;
-        Ok(snapshot.health.headline.unwrap_or_default().text)
+
+        let severity = snapshot.severity().name().to_uppercase();
+        let text = snapshot.health.headline.unwrap_or_default().text;
+        Ok(format!("{severity}: {text}"))
     }
 
     /// Returns the name and the owner of each address that can move. Empty without a quorum.
@@ -241,6 +262,14 @@ impl Snapshot {
         let reaching: Vec<_> = self.health.addresses_reaching(node.id.0).collect();
         let ip = ips.find(|ip| reaching.contains(&ip.name.as_str()))?;
         Some(format!("the clients of {} may still arrive there", ip.name))
+    }
+
+    /// Returns the warning that a node's restart must wait for a provider's route. An owner gets
+    /// none, because its address is moved away first.
+    pub(super) fn restart_delay(&self, node: &NodeSpec) -> Option<String> {
+        let why = self.clients_at(node)?;
+        let is_former_owner = self.owned_by(node).is_empty();
+        is_former_owner.then(|| format!("{} cannot restart now: {why}", node.name))
     }
 
     /// Returns an obstacle while a node has not reported to the leader.
@@ -349,6 +378,14 @@ mod tests {
         });
         assert!(now.clients_at(former).is_some());
         assert_eq!(now.clients_at(other), None);
+
+        let warning = now.restart_delay(former).unwrap();
+        assert!(warning.contains("cannot restart now"), "{warning}");
+        now.state.floating_ips[0].owner = Some(v1::Owner {
+            node_name: former.name.to_string(),
+            ..Default::default()
+        });
+        assert_eq!(now.restart_delay(former), None);
 
         // A fixed entrance can go nowhere else.
         now.state.floating_ips[0].fixed = true;

@@ -9,7 +9,11 @@ use super::wanted::FileKind;
 use crate::output;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use std::fs::File;
+use std::time::Duration;
 use twinsite_model::NodeName;
+
+/// Time after an upgrade for which the cluster keeps its format.
+const FORMAT_HOLD: Duration = Duration::from_hours(7 * 24);
 
 pub(super) struct Host<'a> {
     pub(super) connection: &'a Connection,
@@ -63,7 +67,14 @@ impl Host<'_> {
             self.show(&format!("installing twinsite {}", package.version));
             let file = File::open(&package.path).map_err(|error| error.to_string())?;
             self.connection.upload(file)?;
-            self.change(|script| script.call("install_package", &[&package.checksum]))?;
+            self.change(|script| {
+                // The hold comes first, because a reboot would start the installed version.
+                if plan.holds_format {
+                    let seconds = FORMAT_HOLD.as_secs().to_string();
+                    script.call("hold_format", &[&package.version, &seconds]);
+                }
+                script.call("install_package", &[&package.checksum]);
+            })?;
         }
         Ok(())
     }
@@ -140,6 +151,8 @@ impl Host<'_> {
     }
 
     fn record_end(&self, script: &mut Script) {
+        let replaced = self.plan.replaced_receipts.join(" ");
+        script.call("record", &["replaced", &replaced]);
         script.call("record", &["files", &self.plan.receipts.join(" ")]);
         script.call("record", &["due", ""]);
     }

@@ -61,6 +61,43 @@ firewall_rules() {
 	cat /etc/twinsite/firewall.nft 2>/dev/null || true
 }
 
+# Prints what a reload of the firewall would load, except for rules that the node has loaded already.
+firewall_state() {
+	rules=$(twinsite render firewall --managed --config "$config") || rules=$(twinsite render firewall --config "$config")
+	label=$(printf '%s\n' "$rules" | grep --only-matching 'comment "rules .*"' || true)
+	if [ -z "$label" ] || ! nft list table inet twinsite_host | grep --quiet --fixed-strings "$label"; then
+		printf '%s\n' "$rules"
+	fi
+	printf '%s\n' "$rules" | grep '@monitors' || true
+	cat /etc/twinsite/firewall.nft || true
+}
+
+# Prints the ports that a rule of ufw opens to anybody at all. `any` stands for all ports.
+survey_ufw() {
+	status=$(ufw status verbose 2>/dev/null) || return 0
+	printf '%s\n' "$status" | grep --quiet '^Default: \(deny\|reject\) (incoming)' || return 0
+	echo "other-firewall ufw"
+	printf '%s\n' "$status" | sed -n 's/ \(ALLOW\|LIMIT\) IN .*//p' | while read -r destination; do
+		# The ports follow the address, if the rule has one.
+		ports=$(printf '%s\n' "$destination" | tr ' ' '\n' | grep -Ex '[0-9]+([,:][0-9]+)*(/[a-z]+)?' | tail -n 1)
+		echo "allowed ${ports:-any}"
+	done
+}
+
+# The same for firewalld.
+survey_firewalld() {
+	firewall-cmd --state >/dev/null 2>&1 || return 0
+	echo "other-firewall firewalld"
+	for zone in $(firewall-cmd --get-default-zone) $(firewall-cmd --get-active-zones | awk '/^[^ ]/ { print $1 }'); do
+		settings=$(firewall-cmd --zone "$zone" --list-all)
+		! printf '%s\n' "$settings" | grep --quiet 'target: ACCEPT\|rule .*accept\|protocols: .*tcp' || echo "allowed any"
+		for service in $(printf '%s\n' "$settings" | sed -n 's/^ *services://p'); do
+			firewall-cmd --info-service "$service" | sed -n 's/^ *ports:/allowed /p'
+		done
+		printf '%s\n' "$settings" | sed -n 's/^ *ports:/allowed /p'
+	done
+}
+
 # survey DATA-DIRECTORY: prints the facts about this host, as lines of a key and its values.
 survey() {
 	command -v apt-get >/dev/null || fail "the host has no apt-get; install Debian 12 or newer, or set it up by hand"
@@ -78,19 +115,23 @@ survey() {
 		! systemctl --quiet is-active "$unit" || echo "active $unit"
 		! systemctl --quiet is-enabled "$unit" 2>/dev/null || echo "enabled $unit"
 	done
-	# The state 0A is LISTEN, and the port is hexadecimal.
-	cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk '$4 == "0A" { sub(/.*:/, "", $2); print "listening", $2 }'
+	# The state 0A is LISTEN. The address and the port are hexadecimal.
+	cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk '$4 == "0A" { print "socket", $2 }'
+	ls /sys/class/net | sed 's/^/interfaces /'
+	survey_ufw
+	survey_firewalld
 
-	[ -z "$(ls -A "$1" 2>/dev/null)" ] || echo "has data"
+	# The directory may be a file system of its own.
+	[ -z "$(ls -A --ignore=lost+found "$1" 2>/dev/null)" ] || echo "has data"
 	[ ! -e "$1/specification" ] || echo "has specification"
 	[ ! -e "$1/node.sock" ] || echo "has control-socket"
 	echo "certificate $(base64 --wrap=0 /etc/twinsite/credentials/node.pem 2>/dev/null)"
 	if [ -e "$config" ]; then
 		echo "settings $(grep --text --invert-match '^bootstrap' "$config" | checksum)"
-		echo "firewall $(firewall_rules 2>/dev/null | checksum)"
+		echo "firewall $(firewall_state 2>/dev/null | checksum)"
 	fi
 
-	for name in files package firewall due redis; do
+	for name in files replaced package firewall due redis; do
 		echo "recorded-$name $(cat "$state/$name" 2>/dev/null)"
 	done
 }
@@ -100,10 +141,27 @@ survey_file() {
 	[ ! -e "$2" ] || echo "$1 $(checksum <"$2")"
 }
 
+# survey_interface NAME
+survey_interface() {
+	[ -e "/sys/class/net/$1" ] || ip link show dev "$1" >/dev/null 2>&1 || echo "lacks-interface $1"
+}
+
+# survey_source ADDRESS: prints the address from which this host reaches that one.
+survey_source() {
+	ip route get "$1" 2>/dev/null | sed -n 's/.* src \([^ ]*\).*/source \1/p'
+}
+
+# survey_dependency CHECKSUM RELATION: prints the checksum of the package if apt cannot meet its dependency.
+survey_dependency() {
+	apt-get satisfy --simulate --no-remove "$2" >/dev/null 2>&1 || echo "unmet-$1 $2"
+}
+
 # Prints the version that has used the data. After a failed upgrade, that is not the installed version.
 version_in_use() {
 	process=$(systemctl show --value --property=MainPID twinsite-node)
-	if running=$("/proc/$process/exe" --version 2>/dev/null); then
+	# The node is not trusted with root, so its program runs without privileges.
+	as_nobody="setpriv --reuid=nobody --regid=nogroup --clear-groups --no-new-privs"
+	if running=$({ $as_nobody /proc/self/fd/3 --version 3<"/proc/$process/exe" 9<&-; } 2>/dev/null); then
 		echo "$running" | cut -d ' ' -f 2
 	else
 		version_of twinsite
@@ -132,6 +190,11 @@ install_dependencies() {
 	# One broken source must not block the others.
 	apt-get update >/dev/null 2>&1 || true
 	apt_install "$@"
+}
+
+# hold_format VERSION SECONDS: makes that version keep the cluster's format for this time.
+hold_format() {
+	echo "$1 $(($(date +%s) + $2))" | write /etc/twinsite/format-hold 640 twinsite
 }
 
 # install_package CHECKSUM
@@ -178,7 +241,7 @@ load_firewall() {
 	fi
 	quietly systemctl enable twinsite-firewall
 	control reload-or-restart twinsite-firewall
-	record firewall "$(firewall_rules | checksum)"
+	record firewall "$(firewall_state 2>/dev/null | checksum)"
 }
 
 # control VERB UNIT

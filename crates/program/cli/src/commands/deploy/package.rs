@@ -11,6 +11,8 @@ pub(super) struct Package {
     pub(super) version: String,
     pub(super) architecture: String,
     pub(super) checksum: String,
+    /// The entries of `Depends`, such as `libc6 (>= 2.36)`.
+    pub(super) dependencies: Vec<String>,
 }
 
 impl Package {
@@ -37,7 +39,7 @@ impl Package {
         let output = Command::new("dpkg-deb")
             .args([
                 "--show",
-                "--showformat=${Package} ${Version} ${Architecture}",
+                "--showformat=${Package} ${Version} ${Architecture} ${Depends}",
             ])
             .arg(&path)
             .output()
@@ -46,16 +48,22 @@ impl Package {
             })?;
 
         let fields = String::from_utf8_lossy(&output.stdout);
-        let ["twinsite", version, architecture] = fields.split(' ').collect::<Vec<_>>()[..] else {
+        let fields: Vec<_> = fields.splitn(4, ' ').collect();
+        let ["twinsite", version, architecture, depends] = fields[..] else {
             return Err("this is not the package twinsite; `cargo xtask package` builds it".into());
         };
 
+        let dependencies = depends
+            .split(',')
+            .map(str::trim)
+            .filter(|it| !it.is_empty());
         let content = std::fs::read(&path).map_err(|error| error.to_string())?;
         Ok(Self {
             path,
             version: version.to_owned(),
             architecture: architecture.to_owned(),
             checksum: checksum(&content),
+            dependencies: dependencies.map(str::to_owned).collect(),
         })
     }
 }

@@ -1,9 +1,13 @@
 //! Turns the difference between a host and its folder into steps. This module has no I/O.
 
+use super::obstacles;
 use super::package::Package;
 use super::survey::{ENDPOINT, FIREWALL, GUARDIAN, NODE, REDIS, Survey};
 use super::wanted::{FileKind, WantedFile, WantedHost};
-use twinsite_model::NodeName;
+use twinsite_model::{Format, NodeName};
+
+/// Number of replaced versions of its files that a host remembers.
+const REPLACED_MAX: usize = 500;
 
 #[derive(Clone, Copy)]
 pub(super) struct PlanOptions<'a> {
@@ -13,6 +17,8 @@ pub(super) struct PlanOptions<'a> {
     pub(super) has_firewall: bool,
     /// Whether the cluster runs, and its specification has no Redis.
     pub(super) lacks_redis: bool,
+    /// The cluster's format; `None` without a quorum.
+    pub(super) format: Option<Format>,
 }
 
 /// The way in which a running node takes up its changes. The ways are ordered by their cost.
@@ -72,10 +78,15 @@ pub(super) struct HostPlan {
     /// Debian's packages that the host lacks.
     pub(super) dependencies: Vec<&'static str>,
     pub(super) package: Option<Package>,
+    /// Whether the package is another version for a member. The cluster then keeps its format for
+    /// a while, so that the operator can go back.
+    pub(super) holds_format: bool,
     pub(super) files: Vec<FileChange>,
     /// The receipts of the folder's files, and of the versions that the host may have meanwhile.
     pub(super) receipts: Vec<String>,
     pub(super) former_receipts: Vec<String>,
+    /// The receipts of the versions that newer ones have replaced on the host, the oldest first.
+    pub(super) replaced_receipts: Vec<String>,
     pub(super) manages_redis: bool,
     pub(super) loads_firewall: bool,
     /// The units to enable and start, in order.
@@ -103,16 +114,54 @@ impl HostPlan {
             ..Self::default()
         };
 
-        plan.add_package(survey, options.packages)?;
+        plan.add_obstacles(&wanted, survey, options.has_firewall)?;
+        plan.add_package(survey, options)?;
         plan.add_redis(&mut wanted, survey);
         plan.add_unit(survey, GUARDIAN);
         plan.add_unit(survey, NODE);
         plan.add_endpoint(&wanted, survey, options.lacks_redis)?;
         plan.add_files(wanted.files, survey, options.overwrites)?;
+        plan.add_replaced_receipts(survey);
         if options.has_firewall {
             plan.add_firewall(survey);
         }
         Ok(plan)
+    }
+
+    /// Refuses a new host that could not work. A member only gets a note, because this run may be
+    /// its repair.
+    fn add_obstacles(
+        &mut self,
+        wanted: &WantedHost,
+        survey: &Survey,
+        checks_firewalls: bool,
+    ) -> Result<(), String> {
+        let mut found = Vec::from_iter(obstacles::on_host(&wanted.network, survey));
+        if checks_firewalls {
+            let blocked = obstacles::in_other_firewall(&wanted.network, survey);
+            found.extend(blocked.map(|why| why + ", or add --no-firewall"));
+
+            // The operator's own rules may admit the address.
+            let has_own_rules = wanted
+                .files
+                .iter()
+                .any(|it| it.kind() == FileKind::Firewall);
+            let source = obstacles::unknown_source(&wanted.network, survey);
+            if let Some(source) = source.filter(|_| !has_own_rules && !survey.has_joined()) {
+                let set = if source.is_ipv4() { "nodes4" } else { "nodes6" };
+                found.push(format!(
+                    "the host reaches other nodes from {source}, which their firewall would drop; \
+                     make that its `peer` address, or write `add element inet twinsite_host {set} \
+                     {{ {source} }}` into firewall.nft in the folder of every host"
+                ));
+            }
+        }
+
+        if !survey.has_joined() && !found.is_empty() {
+            return Err(found.join(". Also, "));
+        }
+        self.notes.extend(found);
+        Ok(())
     }
 
     fn require(&mut self, activation: Activation) {
@@ -131,7 +180,8 @@ impl HostPlan {
         }
     }
 
-    fn add_package(&mut self, survey: &Survey, packages: &[Package]) -> Result<(), String> {
+    fn add_package(&mut self, survey: &Survey, options: PlanOptions<'_>) -> Result<(), String> {
+        let packages = options.packages;
         self.add_dependency(survey, "ca-certificates");
         let installed = survey.value("version");
         if packages.is_empty() {
@@ -145,11 +195,13 @@ impl HostPlan {
                 "no package fits the host's architecture; add a --package for {architecture}"
             ));
         };
-        if survey.lists("newer-than", &package.version) {
+        check_format(package, survey, options.format)?;
+        let unmet = survey.values(&format!("unmet-{}", package.checksum));
+        if !unmet.is_empty() {
             return Err(format!(
-                "the host has version {}, whose data {} may not read; name a newer --package",
-                installed.unwrap_or_default(),
-                package.version
+                "the package needs {}, which apt cannot install there; build the package on the \
+                 release of your oldest host",
+                unmet.join(" ")
             ));
         }
 
@@ -158,6 +210,7 @@ impl HostPlan {
             && survey.lists("recorded-package", &package.checksum);
         if !is_installed {
             self.package = Some(package.clone());
+            self.holds_format = survey.has_joined() && installed != Some(&package.version);
             self.require(Activation::Reload);
         }
         Ok(())
@@ -247,6 +300,7 @@ impl HostPlan {
         let checksum = file.checksum();
         let receipt = file.receipt(&checksum);
         let is_folder_unchanged = survey.lists("recorded-files", &receipt);
+        let was_replaced = survey.lists("recorded-replaced", &receipt);
         self.receipts.push(receipt);
 
         let present = survey.value(&file.key());
@@ -257,6 +311,16 @@ impl HostPlan {
         let kind = file.kind();
         let path = file.path();
         let only_ends_founding = kind == FileKind::Settings && survey.lists("settings", &checksum);
+
+        // The folder may be an old copy, with a revoked secret.
+        let goes_back = was_replaced && kind != FileKind::Generated && !only_ends_founding;
+        if goes_back && !overwrites {
+            return Err(format!(
+                "the folder has a version of {path} that the host has replaced; use the newest \
+                 copy of the folder, or add --overwrite to go back"
+            ));
+        }
+
         let is_overwrite = is_changed_on_host(&file, survey) && !only_ends_founding;
         let is_outdated_copy = kind == FileKind::Generated && !survey.was_deployed();
         let is_unused_identity = kind == FileKind::Identity && !survey.has_joined();
@@ -295,6 +359,23 @@ impl HostPlan {
         Ok(())
     }
 
+    /// Remembers each deployed version of which the folder has another.
+    fn add_replaced_receipts(&mut self, survey: &Survey) {
+        let has_successor = |receipt: &&str| {
+            let mut wanted = self.receipts.iter();
+            wanted.any(|wanted| WantedFile::key_in(wanted) == WantedFile::key_in(receipt))
+        };
+        let superseded = survey.values("recorded-files");
+        let superseded = superseded.into_iter().filter(has_successor);
+
+        let mut replaced = survey.values("recorded-replaced");
+        replaced.extend(superseded);
+        replaced.retain(|receipt| self.receipts.iter().all(|wanted| wanted != receipt));
+
+        let newest = &replaced[replaced.len().saturating_sub(REPLACED_MAX)..];
+        self.replaced_receipts = newest.iter().map(|it| (*it).to_owned()).collect();
+    }
+
     /// A new host gets the firewall. On any other host, the operator's choice stays.
     fn add_firewall(&mut self, survey: &Survey) {
         if survey.has_joined() && !survey.lists("enabled", FIREWALL) {
@@ -317,10 +398,10 @@ impl HostPlan {
     }
 
     /// Whether the running services must be given the certificate files. A reload does not read
-    /// them.
+    /// them, and an interrupted run may have copied them.
     pub(super) fn installs_certificate(&self) -> bool {
         let mut kinds = self.files.iter().map(|change| change.file.kind());
-        self.activation == Activation::Certificate || kinds.any(|kind| kind == FileKind::Identity)
+        self.overdue.is_some() || kinds.any(|kind| kind == FileKind::Identity)
     }
 
     /// Whether the host's record of the deployed files is complete.
@@ -375,6 +456,24 @@ impl HostPlan {
             text += &format!("\n  {}", line.replace('\n', "\\n"));
         }
         text
+    }
+}
+
+/// Refuses a package that may not read the cluster's data.
+fn check_format(package: &Package, survey: &Survey, used: Option<Format>) -> Result<(), String> {
+    let version = &package.version;
+    match (Format::of_version(version), used) {
+        (Some(reads), Some(used)) if reads < used => Err(format!(
+            "version {version} reads format {} at most, and the cluster has switched to format \
+             {} for good; name a newer --package",
+            reads.0, used.0
+        )),
+        (Some(_), Some(_)) => Ok(()),
+        _ if survey.lists("newer-than", version) => Err(format!(
+            "the host has run a version after {version}, and no quorum confirms that {version} \
+             reads the data; name a newer --package, or start the cluster first"
+        )),
+        _ => Ok(()),
     }
 }
 

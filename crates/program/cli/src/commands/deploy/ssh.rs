@@ -52,7 +52,7 @@ impl Connection {
         };
 
         let greeting = this.start_master().map_err(|error| cannot_start(&error))?;
-        let greeting = greeting.ok_or_else(|| this.login_error())?;
+        let greeting = greeting.map_err(|output| this.login_error(output))?;
         let words: Vec<_> = greeting.split_whitespace().collect();
         this.needs_sudo = words.first() != Some(&"0");
         if let Some(Ok(port)) = words.get(4).map(|port| port.parse()) {
@@ -70,8 +70,8 @@ impl Connection {
         Ok(this)
     }
 
-    /// Starts the shared connection. Returns the host's greeting, or `None` if the login fails.
-    fn start_master(&mut self) -> io::Result<Option<String>> {
+    /// Starts the shared connection. Returns the host's greeting, or its output if the login fails.
+    fn start_master(&mut self) -> io::Result<Result<String, Vec<u8>>> {
         let api = self.node.api;
         let forward = format!("{}:{}:{api}", self.tunnel, api.port());
         let mut options = vec!["-oControlMaster=yes", "-oControlPersist=no"];
@@ -87,22 +87,25 @@ impl Connection {
         // A login script may print text of its own.
         let lines = master.stdout.iter_mut();
         let lines = lines.flat_map(|output| BufReader::new(output).split(b'\n'));
-        let greeting = lines.map_while(Result::ok).find_map(|line| {
-            let words = line.strip_prefix(b"twinsite-login ")?;
-            Some(String::from_utf8_lossy(words).into_owned())
-        });
-        if greeting.is_none() {
-            master.wait()?;
+        let mut output = Vec::new();
+        for line in lines.map_while(Result::ok) {
+            if let Some(words) = line.strip_prefix(b"twinsite-login ") {
+                return Ok(Ok(String::from_utf8_lossy(words).into_owned()));
+            }
+            output.extend(line.into_iter().chain([b'\n']));
         }
-        Ok(greeting)
+
+        master.wait()?;
+        Ok(Err(output))
     }
 
-    fn login_error(&self) -> String {
-        let errors = std::fs::read(self.directory.path().join("errors")).unwrap_or_default();
+    /// A cloud image refuses root on its standard output, and names the right user there.
+    fn login_error(&self, mut output: Vec<u8>) -> String {
+        output.extend(std::fs::read(self.directory.path().join("errors")).unwrap_or_default());
         let user = self.user.as_ref().map(|user| format!("{user}@"));
         format!(
             "cannot log in ({}); make `ssh {}{}` work without a question, and run this again",
-            last_lines(&errors),
+            last_lines(&output),
             user.unwrap_or_default(),
             self.node.peer.ip()
         )

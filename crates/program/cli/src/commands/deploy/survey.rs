@@ -4,6 +4,7 @@ use super::package::Package;
 use super::script::Script;
 use super::ssh::Connection;
 use super::wanted::WantedHost;
+use std::net::{IpAddr, SocketAddr};
 
 pub(super) const NODE: &str = "twinsite-node";
 pub(super) const GUARDIAN: &str = "twinsite-guardian";
@@ -25,8 +26,17 @@ impl Survey {
         for file in &wanted.files {
             script.call("survey_file", &[&file.key(), &file.path()]);
         }
+        for interface in &wanted.network.interfaces {
+            script.call("survey_interface", &[interface]);
+        }
+        for address in &wanted.network.other_nodes {
+            script.call("survey_source", &[&address.to_string()]);
+        }
         for package in packages {
             script.call("survey_version", &[&package.version]);
+            for relation in &package.dependencies {
+                script.call("survey_dependency", &[&package.checksum, relation]);
+            }
         }
         connection.run(&script).map(Self)
     }
@@ -52,7 +62,20 @@ impl Survey {
     }
 
     pub(super) fn is_listening(&self, port: u16) -> bool {
-        self.lists("listening", &format!("{port:04X}"))
+        self.listeners().any(|listener| listener.port() == port)
+    }
+
+    /// Whether a listener certainly keeps another from binding this address.
+    pub(super) fn is_taken(&self, wanted: SocketAddr) -> bool {
+        self.listeners().any(|listener| {
+            let covers_all = listener.ip().is_unspecified() || wanted.ip().is_unspecified();
+            let overlaps = covers_all && listener.is_ipv4() == wanted.is_ipv4();
+            listener == wanted || (overlaps && listener.port() == wanted.port())
+        })
+    }
+
+    fn listeners(&self) -> impl Iterator<Item = SocketAddr> {
+        self.values("socket").into_iter().filter_map(socket_address)
     }
 
     /// Whether the host's node has ever stored the specification of a cluster.
@@ -64,4 +87,20 @@ impl Survey {
     pub(super) fn was_deployed(&self) -> bool {
         self.value("recorded-files").is_some()
     }
+}
+
+/// Reads an address of `/proc/net/tcp`, which has little-endian words of 32 bits.
+fn socket_address(text: &str) -> Option<SocketAddr> {
+    let (address, port) = text.split_once(':')?;
+    let mut bytes = Vec::new();
+    for word in address.as_bytes().chunks(8) {
+        let word = u32::from_str_radix(str::from_utf8(word).ok()?, 16).ok()?;
+        bytes.extend(word.to_le_bytes());
+    }
+
+    let ip = match <[u8; 4]>::try_from(&*bytes) {
+        Ok(ipv4) => IpAddr::from(ipv4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(&*bytes).ok()?).to_canonical(),
+    };
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }

@@ -3,8 +3,9 @@ use super::package::Package;
 use super::plan::{Activation, HostPlan, PlanOptions};
 use super::script::Script;
 use super::survey::Survey;
-use super::wanted::{WantedFile, WantedHost, checksum};
+use super::wanted::{NetworkNeeds, WantedFile, WantedHost, checksum};
 use std::process::Command;
+use twinsite_model::Format;
 
 /// A member that runs with all its services.
 const RUNNING: &str = "architecture amd64\nversion 1.0\nrecorded-package build-1\n\
@@ -17,6 +18,7 @@ const OPTIONS: PlanOptions<'_> = PlanOptions {
     overwrites: false,
     has_firewall: true,
     lacks_redis: false,
+    format: None,
 };
 
 /// Plans for one file. `versions` has its text at the last deployment, on the host, and in the
@@ -45,6 +47,7 @@ fn plan_with(
         may_found: false,
         redis_port: Some(6_380),
         endpoint_port: None,
+        network: NetworkNeeds::default(),
     };
     HostPlan::new(wanted, &survey, options)
 }
@@ -129,6 +132,7 @@ fn a_package_must_differ_fit_and_not_be_older() {
             version: "1.0".to_owned(),
             architecture: architecture.to_owned(),
             checksum: build.to_owned(),
+            dependencies: Vec::new(),
         }];
         let options = PlanOptions {
             packages,
@@ -145,6 +149,59 @@ fn a_package_must_differ_fit_and_not_be_older() {
             .contains("for amd64")
     );
     assert!(steps("amd64", "build-2", "newer-than 1.0").is_err());
+
+    let refusal = steps("amd64", "build-2", "unmet-build-2 libc6 (>= 2.39)").unwrap_err();
+    assert!(refusal.contains("needs libc6 (>= 2.39)"), "{refusal}");
+}
+
+#[test]
+fn an_older_package_returns_only_while_it_reads_the_format() {
+    let packages = &[Package {
+        path: "twinsite.deb".into(),
+        version: "0.18.0".to_owned(),
+        architecture: "amd64".to_owned(),
+        checksum: "build-0".to_owned(),
+        dependencies: Vec::new(),
+    }];
+    let plan = |format: Option<u32>, facts| {
+        let options = PlanOptions {
+            packages,
+            format: format.map(Format),
+            ..OPTIONS
+        };
+        plan_with("node.toml", ["same"; 3], facts, options)
+    };
+
+    assert!(plan(Some(18), "newer-than 0.18.0").unwrap().holds_format);
+    assert!(plan(None, "newer-than 0.18.0").is_err());
+    let refusal = plan(Some(19), "").err().unwrap();
+    assert!(refusal.contains("reads format 18 at most"), "{refusal}");
+}
+
+#[test]
+fn a_replaced_version_returns_only_on_request() {
+    let name = "credentials/webhook";
+    let renewal = plan(name, ["old", "old", "new"], "");
+    let facts = format!("recorded-replaced {}", renewal.replaced_receipts.join(" "));
+
+    let from_old_folder = ["new", "new", "old"];
+    let refusal = plan_with(name, from_old_folder, &facts, OPTIONS).err();
+    assert!(refusal.unwrap().contains("--overwrite"));
+    assert_eq!(plan(name, ["new", "new", "newer"], &facts).files.len(), 1);
+
+    let options = PlanOptions {
+        overwrites: true,
+        ..OPTIONS
+    };
+    let back = plan_with(name, from_old_folder, &facts, options).unwrap();
+    assert_eq!(back.replaced_receipts, renewal.receipts);
+}
+
+#[test]
+fn a_certificate_is_loaded_after_an_interrupted_reload() {
+    let plan = plan("credentials/node.pem", ["new"; 3], "recorded-due reload");
+
+    assert!(plan.installs_certificate());
 }
 
 #[test]

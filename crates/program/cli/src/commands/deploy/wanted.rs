@@ -2,12 +2,15 @@
 
 use crate::bootstrap::{ClusterFolder, REDIS_CONFIG};
 use aws_lc_rs::digest::{SHA256, digest};
+use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::{fs, io};
 use twinsite_model::NodeName;
-use twinsite_node_config::{config, exclusions_file, founding};
+use twinsite_node_config::config::{self, HostConfig};
+use twinsite_node_config::{exclusions_file, firewall, founding};
 
 /// Maximum size of a file, in bytes.
 const FILE_BYTES_MAX: usize = 16 << 20;
@@ -46,6 +49,47 @@ pub(super) struct WantedHost {
     pub(super) redis_port: Option<u16>,
     /// The port of the Redis endpoint on this host.
     pub(super) endpoint_port: Option<u16>,
+    pub(super) network: NetworkNeeds,
+}
+
+/// What a node needs of its host's network.
+#[derive(Default)]
+pub(super) struct NetworkNeeds {
+    /// The addresses without which the node does not start.
+    pub(super) listeners: Vec<SocketAddr>,
+    /// The interfaces of the floating IPs.
+    pub(super) interfaces: Vec<String>,
+    /// The TCP ports at which other nodes or clients must reach the host.
+    pub(super) incoming_ports: BTreeSet<u16>,
+    /// The source addresses that twinsite's firewall admits.
+    pub(super) node_addresses: BTreeSet<IpAddr>,
+    pub(super) other_nodes: Vec<IpAddr>,
+}
+
+impl NetworkNeeds {
+    fn of(host: &HostConfig) -> Self {
+        let HostConfig { spec, me, node, .. } = host;
+        let ips = spec.floating_ips.iter();
+        let ips = ips.filter(|ip| spec.is_candidate(ip, me.id));
+
+        let mut listeners = vec![me.peer, me.api];
+        listeners.extend(me.http.iter().chain(&me.https));
+        listeners.extend(node.metrics.as_ref().map(|metrics| metrics.listen));
+
+        let mut incoming_ports = BTreeSet::from([me.peer.port(), me.api.port()]);
+        incoming_ports.extend(ips.clone().flat_map(|ip| &ip.ports));
+        incoming_ports.extend(spec.redis_server(me.id).map(|redis| redis.address.port()));
+
+        let interfaces = ips.filter_map(|ip| node.interface(ip).or(node.permanent_interface(ip)));
+        let others = spec.nodes.iter().filter(|other| other.id != me.id);
+        Self {
+            listeners,
+            interfaces: interfaces.map(|name| name.to_string()).collect(),
+            incoming_ports,
+            node_addresses: firewall::node_addresses(spec),
+            other_nodes: others.map(|other| other.peer.ip()).collect(),
+        }
+    }
 }
 
 impl WantedHost {
@@ -72,6 +116,7 @@ impl WantedHost {
         let redis = loaded.spec.redis_server(loaded.me.id);
         Ok(Self {
             files,
+            network: NetworkNeeds::of(&loaded),
             data_directory: data.to_string_lossy().into_owned(),
             may_found: loaded.node.bootstrap,
             redis_port: redis.map(|server| server.address.port()),
@@ -126,7 +171,7 @@ impl WantedFile {
             }
             "credentials/redis.password" => FileKind::RedisPassword,
             REDIS_CONFIG => FileKind::RedisConfig,
-            "firewall.nft" => FileKind::Firewall,
+            firewall::ADDITIONS_FILE => FileKind::Firewall,
             name if name.starts_with("credentials/") => FileKind::Secret,
             name if name.starts_with("tls/") => FileKind::ServerCertificate,
             _ => FileKind::Other,
@@ -159,6 +204,11 @@ impl WantedFile {
     /// Returns the word with which a host records that a version of this file was deployed.
     pub(super) fn receipt(&self, checksum: &str) -> String {
         format!("{}:{checksum}", self.key())
+    }
+
+    /// Returns the key of the file that a receipt concerns.
+    pub(super) fn key_in(receipt: &str) -> &str {
+        receipt.split_once(':').map_or(receipt, |(key, _)| key)
     }
 
     pub(super) fn checksum(&self) -> String {

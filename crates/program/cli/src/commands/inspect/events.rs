@@ -6,6 +6,7 @@ use crate::commands::connect::connect;
 use crate::error::{CliError, Exit};
 use crate::{format, output};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use twinsite_api::convert::event_to_pb;
 use twinsite_api::describe::{NodeNames, describe_event};
 use twinsite_api::json::event_fields;
@@ -145,9 +146,7 @@ pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
         exit,
     ) = read(&client, async |client| client.history().await).await?;
     if arguments.client.json {
-        output::json(&Value::Array(
-            operations.iter().map(operation_json).collect(),
-        ))?;
+        output::json(&history_json(&operations, &outages))?;
         return Ok(exit);
     }
 
@@ -155,8 +154,6 @@ pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
         output::line("no moves yet")?;
     }
 
-    let began =
-        |operation: &v1::Operation| operation.steps.first().map_or(0, |step| step.started_ms);
     let moves = operations
         .iter()
         .map(|operation| (began(operation), operation_text(operation)));
@@ -170,6 +167,41 @@ pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
         output::escaped(&text)?;
     }
     Ok(exit)
+}
+
+fn began(operation: &v1::Operation) -> u64 {
+    operation.steps.first().map_or(0, |step| step.started_ms)
+}
+
+/// Returns the moves, and puts each outage into one of them. Scripts rely on a list in which every
+/// entry is a move.
+///
+/// An outage goes to the last move of its address that began before the outage ended. An older
+/// outage goes to the oldest move.
+fn history_json(operations: &[v1::Operation], outages: &[v1::Outage]) -> Value {
+    let move_of = |outage: &v1::Outage| {
+        let of_address = operations
+            .iter()
+            .filter(|operation| operation.floating_ip == outage.floating_ip);
+        let earlier = of_address
+            .clone()
+            .filter(|operation| outage.ended_ms == 0 || began(operation) <= outage.ended_ms);
+        let found = earlier.max_by_key(|operation| operation.id);
+        found.or_else(|| of_address.min_by_key(|operation| operation.id))
+    };
+
+    let mut by_move = BTreeMap::<_, Vec<_>>::new();
+    for outage in outages {
+        let id = move_of(outage).map(|operation| operation.id);
+        by_move.entry(id).or_default().push(outage_json(outage));
+    }
+
+    let entries = operations.iter().map(|operation| {
+        let mut entry = operation_json(operation);
+        entry["outages"] = json!(by_move.remove(&Some(operation.id)).unwrap_or_default());
+        entry
+    });
+    entries.collect()
 }
 
 fn outage_text(outage: &v1::Outage) -> String {
@@ -219,7 +251,7 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
 
     let mut text = format!(
         "{}  {} {} of {}: {from} -> {} ({}{by}), {}",
-        format::time(operation.steps.first().map_or(0, |step| step.started_ms)),
+        format::time(began(operation)),
         operation.title(),
         operation.id,
         operation.floating_ip,
@@ -303,4 +335,38 @@ pub(crate) fn operation_json(operation: &v1::Operation) -> Value {
         "ended_ms": (operation.ended_ms > 0).then_some(operation.ended_ms),
         "steps": steps.collect::<Vec<_>>(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_outage_is_in_exactly_one_move_of_its_address() {
+        let moves = [(1, "public", 100), (2, "public", 200), (3, "other", 210)];
+        let operations = moves.map(|(id, ip, started_ms)| v1::Operation {
+            id,
+            floating_ip: ip.to_owned(),
+            steps: vec![v1::StepRecord {
+                started_ms,
+                ..Default::default()
+            }],
+            ..Default::default()
+        });
+        let times = [(10, 20), (150, 160), (190, 220), (300, 0)];
+        let outages = times.map(|(began_ms, ended_ms)| v1::Outage {
+            floating_ip: "public".to_owned(),
+            began_ms,
+            ended_ms,
+            ..Default::default()
+        });
+
+        let history = history_json(&operations, &outages);
+        let starts = |entry: &Value| -> Vec<_> {
+            let outages = entry["outages"].as_array().unwrap().iter();
+            outages.map(|it| it["began_ms"].as_u64().unwrap()).collect()
+        };
+        let starts: Vec<_> = history.as_array().unwrap().iter().map(starts).collect();
+        assert_eq!(starts, [vec![10, 150], vec![190, 300], vec![]]);
+    }
 }

@@ -196,6 +196,7 @@ impl<'a> StatusScreen<'a> {
             "missing": self.notice.as_ref().map(|_| self.view.missing_voters()).unwrap_or_default(),
             "tolerated_failures": self.health.tolerated_failures,
             "paused_until_ms": self.state.pause.as_ref().map(|pause| pause.until_ms),
+            "format_held_until_ms": self.health.format_held_until_ms,
             "certificates_due": self.certificates,
             "host_differences": self.hosts,
             "drill": self.state.drill.as_ref().map(live_text::drill_json),
@@ -380,6 +381,15 @@ impl<'a> StatusScreen<'a> {
                     trial.revision
                 ));
             }
+        }
+
+        if let Some(until) = self.health.format_held_until_ms {
+            text.push_str(&format!(
+                "\nUPGRADE can be undone until {}, because the cluster keeps format {}\n  \
+                 `twinsite upgrade finish` ends that now.\n",
+                format::time(until),
+                self.state.format
+            ));
         }
 
         if let Some(drill) = live_text::status_line(self.state) {

@@ -69,9 +69,15 @@ fn verdict_text(upstream: &v1::UpstreamState) -> String {
         "not primary".to_owned()
     } else if upstream.not_replica {
         "not replica".to_owned()
+    } else if let Some(deadline) = drain_deadline(upstream) {
+        format!("{verdict}, deadline {}", format::time(deadline))
     } else {
         verdict.to_owned()
     }
+}
+
+fn drain_deadline(upstream: &v1::UpstreamState) -> Option<u64> {
+    Some(upstream.drain.as_ref()?.deadline_ms).filter(|deadline| *deadline > 0)
 }
 
 /// Groups the observers by their result: `good (answers): gra-1 gra-2`. Lines in another format are
@@ -108,6 +114,7 @@ pub(crate) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
         "evidence_age_ms": upstream.evidence_age_ms,
         "invalid_announcement": upstream.invalid_announcement,
         "drain": upstream.drain.is_some(),
+        "drain_deadline_ms": drain_deadline(upstream),
         "announced": (!upstream.announced_ip.is_empty()).then_some(&upstream.announced_ip),
         "announced_since_ms": (upstream.announced_since_ms > 0)
             .then_some(upstream.announced_since_ms),

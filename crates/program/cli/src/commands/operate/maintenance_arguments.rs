@@ -24,19 +24,20 @@ pub enum UpstreamCommand {
     /// End a drain, so that the upstream accepts new rooms again
     #[command(after_help = "Examples:
   twinsite upstream undrain gra-meet-1")]
-    Undrain(DrainArguments),
+    Undrain(UndrainArguments),
 }
 
 impl UpstreamCommand {
     pub(crate) fn client(&self) -> &ClientArguments {
         match self {
             Self::List(arguments) => &arguments.client,
-            Self::Drain(arguments) | Self::Undrain(arguments) => &arguments.client,
+            Self::Drain(arguments) => &arguments.client,
+            Self::Undrain(arguments) => &arguments.client,
         }
     }
 }
 
-/// `upstream drain` and `undrain`.
+/// `upstream drain`.
 #[derive(Debug, Args)]
 pub struct DrainArguments {
     /// Connection options
@@ -44,9 +45,22 @@ pub struct DrainArguments {
     pub client: ClientArguments,
     /// Name of the upstream
     pub upstream: UpstreamName,
-    /// Time from now by which a drained upstream should be empty; the cluster only records this
-    /// time, and closes no connection
+    /// End the remaining connections after this time, if each route of the upstream has a healthy
+    /// alternative [default: never]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub deadline: Option<HumanDuration>,
+}
+
+/// `upstream undrain`.
+#[derive(Debug, Args)]
+pub struct UndrainArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// Name of the upstream
+    pub upstream: UpstreamName,
+    /// Has no effect; older scripts may still give it
+    #[arg(long, hide = true, value_name = "DURATION", value_parser = duration)]
     pub deadline: Option<HumanDuration>,
 }
 

@@ -9,7 +9,6 @@ use crate::error::{CliError, Exit};
 use crate::{format, output};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 use twinsite_api::{Client, v1};
 use twinsite_model::{Revision, UpstreamName};
 
@@ -21,18 +20,18 @@ pub(crate) async fn run(arguments: &SessionsArguments) -> Result<Exit, CliError>
     }
 }
 
-/// Drains the upstreams with the given deadline, or undrains them for `None`. Returns the revision
-/// of the last change.
+/// Drains or undrains the upstreams. Returns the revision of the last change. The drains have no
+/// deadline, because that would end all connections at once.
 pub(crate) async fn set_drains(
     client: &Client,
     upstreams: &[&v1::UpstreamState],
-    timeout: Option<Duration>,
+    draining: bool,
 ) -> Result<Option<Revision>, CliError> {
     let mut revision = None;
     for upstream in upstreams {
         let name = UpstreamName::new(upstream.name.as_str())
             .map_err(|why| CliError::Usage(why.to_string()))?;
-        revision = Some(client.set_drain(&name, timeout.is_some(), timeout).await?);
+        revision = Some(client.set_drain(&name, draining, None).await?);
     }
     Ok(revision)
 }
@@ -46,7 +45,7 @@ async fn stay(arguments: &ClientArguments) -> Result<Exit, CliError> {
         .iter()
         .filter(|upstream| upstream.drain.is_some())
         .collect();
-    let revision = set_drains(&client, &draining, None)
+    let revision = set_drains(&client, &draining, false)
         .await?
         .unwrap_or(Revision(answer.revision));
 

@@ -90,7 +90,7 @@ pub(super) async fn evacuate(
         .copied()
         .filter(|upstream| upstream.drain.is_none())
         .collect();
-    set_drains(&client, &taking, Some(arguments.within.0)).await?;
+    set_drains(&client, &taking, true).await?;
 
     let leaving = leaving
         .into_iter()

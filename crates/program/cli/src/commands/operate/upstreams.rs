@@ -1,6 +1,6 @@
 //! `twinsite upstream`.
 
-use super::maintenance_arguments::{DrainArguments, UpstreamCommand};
+use super::maintenance_arguments::{DrainArguments, UndrainArguments, UpstreamCommand};
 use crate::commands::connect::connect;
 use crate::commands::inspect::quorum::read;
 use crate::commands::inspect::upstream_text::{upstream_json, upstreams_text};
@@ -27,35 +27,47 @@ pub(crate) async fn upstream(command: &UpstreamCommand) -> Result<Exit, CliError
             }
             Ok(exit)
         }
-        UpstreamCommand::Drain(arguments) => drain(arguments, true).await,
-        UpstreamCommand::Undrain(arguments) => drain(arguments, false).await,
+        UpstreamCommand::Drain(arguments) => drain(arguments).await,
+        UpstreamCommand::Undrain(arguments) => undrain(arguments).await,
     }
 }
 
-async fn drain(arguments: &DrainArguments, draining: bool) -> Result<Exit, CliError> {
+async fn drain(arguments: &DrainArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
     let upstreams = client.state().await?.state.unwrap_or_default().upstreams;
     let is_writer = upstreams
         .iter()
         .any(|it| it.name == arguments.upstream.as_str() && !it.writer_of.is_empty());
 
+    let name = &arguments.upstream;
     let timeout = arguments.deadline.map(|deadline| deadline.0);
-    let revision = client
-        .set_drain(&arguments.upstream, draining, timeout)
-        .await?;
+    let revision = client.set_drain(name, true, timeout).await?;
 
-    let text = if draining && is_writer {
-        format!(
-            "{} drains: as a writer, it loses all its clients once another server is healthy",
-            arguments.upstream
-        )
-    } else if draining {
-        format!(
-            "{} drains: it keeps its present clients, and new ones go to other upstreams",
-            arguments.upstream
-        )
-    } else {
-        format!("{} takes new clients again", arguments.upstream)
+    let effect = match arguments.deadline {
+        _ if is_writer => {
+            "as a writer, it loses all its clients once another server is healthy".to_owned()
+        }
+        Some(deadline) => format!(
+            "new clients go to other upstreams, and its present connections end in {deadline}, if \
+             another upstream is healthy"
+        ),
+        None => "it keeps its present clients, and new ones go to other upstreams".to_owned(),
     };
+    done(
+        &arguments.client,
+        revision,
+        &format!("{name} drains: {effect}"),
+    )
+}
+
+async fn undrain(arguments: &UndrainArguments) -> Result<Exit, CliError> {
+    let name = &arguments.upstream;
+    if arguments.deadline.is_some() {
+        anstream::eprintln!("warning: --deadline has no effect here; the drain ends now");
+    }
+
+    let client = connect(&arguments.client)?;
+    let revision = client.set_drain(name, false, None).await?;
+    let text = format!("{name} takes new clients again");
     done(&arguments.client, revision, &text)
 }

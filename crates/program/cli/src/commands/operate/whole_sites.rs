@@ -223,7 +223,7 @@ impl Steps<'_> {
             .iter()
             .filter(|upstream| upstream.drain.is_some())
             .collect();
-        if set_drains(&self.client, &draining, None).await?.is_some() {
+        if set_drains(&self.client, &draining, false).await?.is_some() {
             let names: Vec<_> = draining
                 .iter()
                 .map(|upstream| upstream.name.as_str())
@@ -341,12 +341,7 @@ impl Steps<'_> {
 
         let within = self.arguments.within;
         if !self.spec.routes.iter().any(RouteSpec::has_rooms) {
-            set_drains(
-                &self.client,
-                &leaving.iter().collect::<Vec<_>>(),
-                Some(within.0),
-            )
-            .await?;
+            set_drains(&self.client, &leaving.iter().collect::<Vec<_>>(), true).await?;
 
             let names: Vec<_> = leaving
                 .iter()

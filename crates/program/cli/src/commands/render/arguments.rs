@@ -17,7 +17,7 @@ pub enum RenderCommand {
     /// ports to outsiders
     #[command(after_help = "Examples:
   # On a host; the unit twinsite-firewall does this at boot
-  twinsite render firewall | nft -f -
+  twinsite render firewall --managed | nft -f -
   # For the host of an upstream
   twinsite render firewall gra-meet-1 --output /etc/nftables.d")]
     Firewall(FirewallArguments),
@@ -48,6 +48,10 @@ pub struct RenderHostArguments {
 pub struct FirewallArguments {
     /// Name of the node or instance in cluster.toml [default: the node of this host]
     pub name: Option<String>,
+    /// Let the host's node replace the loaded rules after each change of the specification; it
+    /// then also loads firewall.nft from the folder of its node.toml
+    #[arg(long)]
+    pub managed: bool,
     /// Input and output options
     #[command(flatten)]
     pub source: RenderArguments,

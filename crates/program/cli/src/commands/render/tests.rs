@@ -187,7 +187,7 @@ fn a_firewall_names_its_include_line_and_the_redis_port() {
     }];
 
     let Fragment { path, text } =
-        firewall::render(&known, &known.host(node.as_str()).unwrap()).unwrap();
+        firewall::render(&known, &known.host(node.as_str()).unwrap(), false).unwrap();
     assert!(
         text.contains(&format!("#   include \"{}\"\n", path.display())),
         "{text}"
@@ -210,7 +210,7 @@ fn a_firewall_closes_every_internal_port_of_its_host() {
     }];
     known.spec.upstreams[0].address = format!("{}:3443", node.peer.ip());
 
-    let text = firewall::render(&known, &known.host(node.name.as_str()).unwrap())
+    let text = firewall::render(&known, &known.host(node.name.as_str()).unwrap(), false)
         .unwrap()
         .text;
     let closed = text
@@ -223,6 +223,17 @@ fn a_firewall_closes_every_internal_port_of_its_host() {
 }
 
 #[test]
+fn a_firewall_never_closes_the_port_of_ssh() {
+    let mut known = known(true);
+    let host = known.spec.nodes[0].peer.ip();
+    known.spec.upstreams[0].address = format!("{host}:22");
+
+    let rules = firewall::render(&known, &known.host("gra-1").unwrap(), true).unwrap();
+    assert!(!rules.text.contains("dport 22 "), "{}", rules.text);
+    assert!(rules.text.contains(&format!("# Left open: {host}:22")));
+}
+
+#[test]
 fn a_port_of_the_floating_ip_is_open_only_at_that_address() {
     use twinsite_model::spec::{ProxyProtocol, UpstreamProtocol};
 
@@ -232,7 +243,7 @@ fn a_port_of_the_floating_ip_is_open_only_at_that_address() {
     known.spec.upstreams[0].address = format!("{host}:25");
     known.spec.upstreams[0].protocol = UpstreamProtocol::Tcp;
     let rules = |known: &RenderInput, name| {
-        firewall::render(known, &known.host(name).unwrap())
+        firewall::render(known, &known.host(name).unwrap(), false)
             .unwrap()
             .text
     };

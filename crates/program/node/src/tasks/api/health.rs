@@ -190,6 +190,7 @@ pub fn reported_health(
         truths: reported::truths(state, &reports, summary),
         redis_problems: reported::redis_problems(state, contacts),
         redis: reported::redis_servers(state, &reports),
+        format_held_until_ms: summary.and_then(|it| Some(it.format_held_until?.0)),
         ..v1::ClusterHealth::default()
     }
 }

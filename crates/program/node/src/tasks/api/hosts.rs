@@ -2,6 +2,7 @@
 
 use super::NodeBackend;
 use crate::tasks::address::preflight::{eligible_ips, taken_ports};
+use crate::tasks::host_setup::{firewall, ports};
 use crate::tasks::monitor::notifications::{local_targets, test_message};
 use crate::tasks::shared::NodeShared;
 use futures_util::FutureExt;
@@ -237,7 +238,12 @@ fn inspect(
         setup_problems: unusable_targets(shared, config, spec)
             .chain(missing_vote(shared, spec))
             .chain(no_relay)
+            .chain(firewall::obstacle(config, spec, shared.node.me, true))
+            .chain(former_room_store(shared, spec))
             .collect(),
+        not_followed: wanted
+            .map(|wanted| not_followed(shared, config, spec, wanted))
+            .unwrap_or_default(),
         faults: unable
             .chain(shared.node.faults.all().into_values())
             .collect(),
@@ -249,6 +255,29 @@ fn inspect(
         margins: Some(margins(shared, spec)),
         ..v1::HostCheck::default()
     }
+}
+
+/// Returns a line for each part of `wanted` that this host would not follow by itself.
+fn not_followed(
+    shared: &NodeShared,
+    config: &NodeConfig,
+    spec: &ClusterSpec,
+    wanted: &ClusterSpec,
+) -> Vec<String> {
+    let me = shared.node.me;
+    let mut lines = match (spec.node(me), wanted.node(me)) {
+        (Some(now), Some(wanted)) => ports::obstacles(now, wanted),
+        _ => Vec::new(),
+    };
+    lines.extend(firewall::obstacle(config, wanted, me, false));
+    lines.extend(former_room_store(shared, wanted));
+    lines
+}
+
+/// The connection to the store of the rooms is made only at the start.
+fn former_room_store(shared: &NodeShared, spec: &ClusterSpec) -> Option<String> {
+    let differs = shared.proxy.is_some() && shared.sessions_at_start != spec.sessions;
+    differs.then(|| "uses its former [sessions] until `systemctl reload twinsite-node`".to_owned())
 }
 
 /// Returns the measured delays of lease renewals, and the round trip to the farthest voter. They

@@ -12,6 +12,7 @@ mod voter_targets;
 
 pub use alarm_tracker::SharedAlarmTracker;
 
+use crate::peer::SentMessages;
 use crate::tasks::Raft;
 use crate::tasks::api::headline;
 use crate::tasks::api::voters::Voters;
@@ -264,7 +265,9 @@ impl Notifier {
         if let Some(summary) = &summary {
             note_reported_problems(summary, &active, &tracker, outages);
         }
-        if let Some(notification) = outages.take_due(&state, leader_term.is_some(), now, wall)
+        let reported = &mut tracker.reported_outages;
+        let due = outages.take_due(&state, reported, leader_term.is_some(), now, wall);
+        if let Some(notification) = due
             && let Some(message) = self.message(&state, notification, headline.as_deref())
         {
             self.dispatcher.send(&message);
@@ -381,13 +384,18 @@ impl Notifier {
                 continue;
             };
 
+            let known = SentMessages {
+                alarms: handover,
+                outages: Vec::from_iter(alarm_tracker.lock().reported_outages.clone()),
+            };
+
             // A leader that knows no target, or of an older version, refuses. The copy then waits
             // for a later leader.
-            if let Ok(open) = peers
-                .exchange_alarms(leader, term, handover, COPY_TIMEOUT)
-                .await
-            {
-                alarm_tracker.lock().store_copy(term, open);
+            let exchanged = peers.exchange_alarms(leader, term, known, COPY_TIMEOUT);
+            if let Ok(sent) = exchanged.await {
+                let mut tracker = alarm_tracker.lock();
+                tracker.store_copy(term, sent.alarms);
+                tracker.reported_outages.extend(sent.outages);
             }
         }
     }

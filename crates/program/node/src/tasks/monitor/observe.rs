@@ -18,7 +18,7 @@ use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{MediaView, UpstreamView};
 use twinsite_health::MediaAnswers;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{FloatingIpName, Format, State, UpstreamName};
+use twinsite_model::{FloatingIpName, Format, State, UpstreamName, WallTime};
 
 pub(in crate::tasks) struct ObservationSources {
     pub shared: Arc<NodeShared>,
@@ -36,6 +36,8 @@ pub(in crate::tasks) struct ObservationSources {
     pub permits: Option<PermitIssuer>,
     /// Whether `node.toml` has a `[program]`.
     pub has_program: bool,
+    /// The end of this host's format hold.
+    pub format_held_until: Option<WallTime>,
 }
 
 impl HostObservations for ObservationSources {
@@ -59,6 +61,7 @@ impl HostObservations for ObservationSources {
         HostFacts {
             version: env!("CARGO_PKG_VERSION"),
             format_max: Format::NEWEST,
+            format_held_until: self.format_held_until,
             has_votes: !self.upstreams.is_empty(),
             is_site_reachable: self.upstreams.is_site_reachable(),
             proxy: self

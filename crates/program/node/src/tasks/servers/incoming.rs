@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 use twinsite_floating_ip::boot_now;
 use twinsite_model::BootTime;
@@ -43,8 +44,10 @@ fn record_failure(problem: String) {
 
 /// Returns an endless stream of admitted connections. tonic's own stream retries a failed accept
 /// immediately, which would busy-loop on the threads that renew the lease.
+///
+/// `listener` has the present listener, which changes with the port's address.
 pub(crate) fn incoming(
-    listener: TcpListener,
+    listener: watch::Receiver<Arc<TcpListener>>,
     at: &'static str,
 ) -> impl Stream<Item = io::Result<AdmittedConnection>> + Send {
     let acceptor = Acceptor {
@@ -61,7 +64,7 @@ pub(crate) fn incoming(
 
 /// A listener with its limits.
 struct Acceptor {
-    listener: TcpListener,
+    listener: watch::Receiver<Arc<TcpListener>>,
     /// The name of the port, for metrics and messages.
     at: &'static str,
     limiter: ConnectionLimiter,
@@ -72,7 +75,13 @@ impl Acceptor {
     /// Waits for a connection within the limits. Any other is closed.
     async fn next(&mut self) -> AdmittedConnection {
         loop {
-            let (stream, from) = match self.listener.accept().await {
+            let listener = Arc::clone(&self.listener.borrow_and_update());
+            let accepted = tokio::select! {
+                accepted = listener.accept() => accepted,
+                Ok(()) = self.listener.changed() => continue,
+            };
+
+            let (stream, from) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     self.record_error(&error);

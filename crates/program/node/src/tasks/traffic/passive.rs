@@ -9,8 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
-use twinsite_cluster_tasks::record_task_progress;
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::FaultKind;
 use twinsite_health::HealthStatuses;
+use twinsite_model::WallTime;
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{RoomKey, UpstreamName};
 use twinsite_proxy::{Proxy, Reachability};
@@ -59,6 +62,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
                 doubts.read_acknowledgements(&proxy, &probes);
 
                 close_tunnels_of_lost_upstreams(&proxy, &before, &reviewed);
+                proxy.review_drains(trusted_time(&shared));
             }
             event = rooms.next() => match event {
                 // The proxy closes the room's tunnels to other upstreams, so that all members meet.
@@ -70,6 +74,16 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
                 None => return,
             },
         }
+    }
+}
+
+/// Returns this host's time. If its clock is wrong, it returns the time of the cluster's last
+/// change, so that no deadline passes early.
+fn trusted_time(shared: &NodeShared) -> WallTime {
+    if shared.node.faults.has(FaultKind::Clock) {
+        shared.node.raft.state().wall
+    } else {
+        TokioRuntime::wall_now()
     }
 }
 

@@ -89,6 +89,7 @@ impl HostObservations for SimObservations {
 
         let announced = self.announced.borrow();
         HostFacts {
+            format_held_until: None,
             version: "sim",
             format_max: self.format_max,
             has_votes: !self.votes.is_empty(),

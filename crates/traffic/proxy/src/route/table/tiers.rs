@@ -95,6 +95,11 @@ impl UpstreamSet {
             .filter_map(move |site| by_site?.get(site).map(|tier| tier.as_slice()))
     }
 
+    /// Whether a member is healthy, and does not drain.
+    pub(super) fn has_healthy_member(&self) -> bool {
+        self.tiers.contains_key(&Verdict::Healthy)
+    }
+
     /// Whether every member is unhealthy.
     pub(super) fn is_all_bad(&self) -> bool {
         self.tiers

@@ -2,7 +2,7 @@
 //!
 //! The leader compares the active alarms with its last message about each. Followers keep a copy of
 //! the alarms whose end is not reported yet, and hand that copy to each new leader. A former leader
-//! hands over its own list.
+//! hands over its own list. A new leader repeats an alarm only if its message may not have arrived.
 //!
 //! A message whose `part_of` is set goes only to programs, such as a JSON webhook. People get the
 //! message that it names, which covers it.
@@ -32,6 +32,8 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(45);
 const FLAPPING_WINDOW: Duration = Duration::from_hours(1);
 /// Time without a change after which an alarm no longer flaps.
 const STEADY_AFTER: Duration = Duration::from_mins(15);
+/// Time before the message about an alarm's end in which the followers learn that it is due.
+const COPY_MARGIN: Duration = Duration::from_secs(5);
 /// Number of sent titles that are kept for each alarm.
 const TITLES_MAX: usize = 16;
 
@@ -56,6 +58,8 @@ pub(crate) struct AlarmTracker {
     copy: Vec<OpenAlarm>,
     /// The term whose leader has sent the copy.
     copy_term: Option<u64>,
+    /// The keys of the recent outages of which any leader's message has told.
+    pub(crate) reported_outages: BTreeSet<String>,
 }
 
 /// The content of the last message about an alarm.
@@ -89,6 +93,9 @@ struct AlarmRecord {
     part_of: Option<&'static str>,
     /// Whether the message about its end must wait.
     is_end_held: bool,
+    /// Whether the last message raised the alarm, has reached every target, and stays the last one
+    /// for [`COPY_MARGIN`].
+    is_delivered: bool,
 }
 
 impl AlarmTracker {
@@ -145,8 +152,19 @@ impl AlarmTracker {
             let alarm = active.get(subject);
             record.observe(alarm.map(|alarm| &alarm.title), now);
             // An inherited alarm may be absent only because this leader has no evidence yet.
-            let is_too_early = record.last == LastMessage::Unknown
-                && now < elected + NEW_LEADER_FACTOR * absence_min;
+            let judged_from = match record.last {
+                LastMessage::Unknown => elected + NEW_LEADER_FACTOR * absence_min,
+                _ => elected,
+            };
+            let is_too_early = now < judged_from;
+
+            // If this leader is lost just after it has sent the end, no copy may call the alarm
+            // delivered.
+            let may_end_at = judged_from.max(record.changed + absence_min);
+            if alarm.is_none() && now + COPY_MARGIN >= may_end_at {
+                record.is_delivered = false;
+            }
+
             let message = match alarm {
                 Some(alarm) => {
                     // An alarm stays covered by a cause that has only just ended.
@@ -211,11 +229,15 @@ impl AlarmTracker {
         }
     }
 
-    /// Closes the alarms whose end has reached every target.
+    /// Notes the messages that have reached every target. That closes an ended alarm.
     pub(super) fn confirm_deliveries(&mut self, has_reached_all: impl Fn(&str) -> bool) {
         for (subject, record) in &mut self.records {
-            if let LastMessage::Over { is_delivered } = &mut record.last {
-                *is_delivered = has_reached_all(subject);
+            match &mut record.last {
+                LastMessage::Over { is_delivered } => *is_delivered = has_reached_all(subject),
+                LastMessage::Raised if record.observed.is_some() => {
+                    record.is_delivered = has_reached_all(subject);
+                }
+                _ => {}
             }
         }
     }
@@ -244,14 +266,19 @@ impl AlarmTracker {
         let (_, elected) = self.leading.filter(|(own, _)| *own == term)?;
         for alarm in handover {
             let record = self.records.entry(alarm.subject);
-            let record =
-                record.or_insert_with(|| AlarmRecord::new(&alarm.name, &alarm.title, elected));
+            let record = record.or_insert_with(|| AlarmRecord {
+                is_delivered: alarm.is_delivered,
+                part_of: alarm.part_of,
+                ..AlarmRecord::new(&alarm.name, &alarm.title, elected)
+            });
+
             // An isolated leader's message may have arrived after this leader's.
             if alarm.is_ending
                 || record.title != alarm.title
                 || matches!(record.last, LastMessage::Over { .. })
             {
                 record.last = LastMessage::Unknown;
+                record.is_delivered = false;
             }
         }
         Some(self.open_alarms())
@@ -272,6 +299,8 @@ impl AlarmTracker {
             name: record.name.clone(),
             title: record.title.clone(),
             is_ending: matches!(record.last, LastMessage::Over { .. }),
+            is_delivered: record.is_delivered,
+            part_of: record.part_of,
         })
         .collect()
     }
@@ -289,6 +318,7 @@ impl AlarmRecord {
             changes: 0,
             part_of: None,
             is_end_held: false,
+            is_delivered: false,
         }
     }
 
@@ -339,7 +369,7 @@ impl AlarmRecord {
             LastMessage::Raised if !may_update || self.title == alarm.title => return None,
             // The alarm has a new title, or has returned after its end.
             LastMessage::Raised | LastMessage::Over { .. } if flaps => LastMessage::Flapping,
-            // A new or inherited alarm is always sent, as is a change that does not flap.
+            // An alarm that may be news is always sent, as is a change that does not flap.
             LastMessage::Unknown | LastMessage::Raised | LastMessage::Over { .. } => {
                 LastMessage::Raised
             }
@@ -350,7 +380,14 @@ impl AlarmRecord {
 
     /// Returns the message that is due for an active alarm, if any, and records it as sent.
     fn while_active(&mut self, alarm: &Notification, now: BootTime) -> Option<Notification> {
+        // An earlier leader has sent this very message.
+        if self.last == LastMessage::Unknown && self.is_delivered && self.title == alarm.title {
+            self.last = LastMessage::Raised;
+            self.sent.push_back((now, alarm.title.clone()));
+        }
+
         let next = self.due_message(alarm, now)?;
+        self.is_delivered = false;
 
         // People who know of an alarm also get its updates and its end.
         let is_known = self.part_of.is_none()

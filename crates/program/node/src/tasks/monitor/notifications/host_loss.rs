@@ -220,6 +220,7 @@ mod tests {
         let problems = Vec::from_iter(alarms.first().map(problem));
         Summary {
             headline: Headline::NoFailover,
+            format_held_until: None,
             problems,
             unable: Vec::new(),
             lacks_certificate: false,

@@ -2,10 +2,10 @@
 //!
 //! Every voter compares the record of outages with the messages that it knows of, and only the
 //! leader sends. A follower keeps a new outage for a while, because its leader may be lost first.
-//! A change of the leader can therefore repeat a message.
+//! The nodes exchange the keys of the reported outages, so that a new leader repeats none.
 
 use super::notification_text::{Notification, is_automatic};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_api::convert::outage_to_pb;
 use twinsite_api::view::outage_length;
@@ -27,8 +27,8 @@ const PLANNED_GAP_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of outages that one message lists.
 const LINES_MAX: usize = 10;
 
-/// The address, the route and the start of an outage.
-type OutageKey = (FloatingIpName, Option<RouteId>, WallTime);
+/// The subject and the start of an outage, as text.
+type OutageKey = String;
 
 #[derive(Debug)]
 pub(super) struct OutageMessages {
@@ -40,6 +40,8 @@ pub(super) struct OutageMessages {
     alarms: BTreeMap<(String, Scope), WallTime>,
     /// The times of the last two messages, the older first.
     sent_at: [Option<BootTime>; 2],
+    /// The last time at which this node did not lead.
+    followed_at: BootTime,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -78,6 +80,7 @@ impl OutageMessages {
             ended: BTreeMap::new(),
             alarms: BTreeMap::new(),
             sent_at: [None; 2],
+            followed_at: BootTime(Duration::ZERO),
         }
     }
 
@@ -104,10 +107,11 @@ impl OutageMessages {
         alarms.any(|(known, scope)| known == subject && scope.is_down(state))
     }
 
-    /// Returns the message that is due, and records its outages as reported.
+    /// Returns the message that is due, and adds its outages to `reported`.
     pub(super) fn take_due(
         &mut self,
         state: &State,
+        reported: &mut BTreeSet<OutageKey>,
         leads: bool,
         now: BootTime,
         wall: WallTime,
@@ -115,6 +119,11 @@ impl OutageMessages {
         let from = self.started.max(wall.minus(AGE_MAX));
         self.alarms
             .retain(|(_, scope), at| *at >= from || scope.is_down(state));
+
+        if !leads {
+            self.followed_at = now;
+        }
+        forget_old(reported, state, wall);
 
         let known = std::mem::take(&mut self.ended);
         let is_recent = |outage: &&Outage| outage.ended.is_some_and(|ended| ended >= from);
@@ -128,11 +137,16 @@ impl OutageMessages {
                 .unwrap_or(Progress::WaitingSince(now));
             if let Progress::WaitingSince(since) = progress {
                 let is_left_to_leader = !leads && now >= since + FOLLOWER_WAIT;
-                if is_left_to_leader || self.has_alarm(outage) || is_covered_by_move(state, outage)
+                if self.has_alarm(outage) {
+                    reported.insert(key.clone());
+                }
+
+                if is_left_to_leader || reported.contains(&key) || is_covered_by_move(state, outage)
                 {
                     progress = Progress::Handled;
                 } else if !is_moving(state, &outage.ip) {
-                    is_due |= leads && now >= since + GROUPING_DELAY;
+                    // A new leader waits too, until the former one has told what it has sent.
+                    is_due |= now >= since.max(self.followed_at) + GROUPING_DELAY;
                     waiting.push(outage);
                 }
             }
@@ -148,6 +162,7 @@ impl OutageMessages {
 
         for outage in &waiting {
             self.ended.insert(key_of(outage), Progress::Handled);
+            reported.insert(key_of(outage));
         }
         Some(message(&waiting))
     }
@@ -163,8 +178,21 @@ pub(super) fn is_any_address_down(state: &State) -> bool {
     state.outages.lasting().any(|outage| outage.route.is_none())
 }
 
+/// Keeps only the keys of recorded outages that are still news.
+fn forget_old(reported: &mut BTreeSet<OutageKey>, state: &State, wall: WallTime) {
+    let is_news = |outage: &&Outage| outage.ended.is_none_or(|at| at >= wall.minus(AGE_MAX));
+    let news: BTreeSet<_> = state
+        .outages
+        .entries
+        .iter()
+        .filter(is_news)
+        .map(key_of)
+        .collect();
+    reported.retain(|key| news.contains(key));
+}
+
 fn key_of(outage: &Outage) -> OutageKey {
-    (outage.ip.clone(), outage.route.clone(), outage.began)
+    format!("{} {} {}", outage.began.0, outage.ip, outage.subject())
 }
 
 /// Whether a move runs, whose message may still tell of the address's outage.
@@ -243,10 +271,19 @@ mod tests {
 
     /// Returns the titles that a node sends in these seconds. Both outages end at second 21.
     fn titles(node: &mut OutageMessages, leads: bool, seconds: Range<u64>) -> Vec<String> {
+        shared_titles(node, &mut BTreeSet::new(), leads, seconds)
+    }
+
+    fn shared_titles(
+        node: &mut OutageMessages,
+        reported: &mut BTreeSet<OutageKey>,
+        leads: bool,
+        seconds: Range<u64>,
+    ) -> Vec<String> {
         let state = state(Some(21_000));
         let messages = seconds.filter_map(|second| {
             let now = BootTime(Duration::from_secs(second));
-            node.take_due(&state, leads, now, WallTime(1_000 * second))
+            node.take_due(&state, reported, leads, now, WallTime(1_000 * second))
         });
         messages.map(|message| message.title).collect()
     }
@@ -280,7 +317,8 @@ mod tests {
                 });
             }
             let now = BootTime(Duration::from_secs(second));
-            titles.extend(node.take_due(&state, true, now, wall).map(|it| it.title));
+            let due = node.take_due(&state, &mut BTreeSet::new(), true, now, wall);
+            titles.extend(due.map(|it| it.title));
         }
 
         assert_eq!(titles[2..], ["Served again after 5 outages"]);
@@ -293,6 +331,21 @@ mod tests {
             assert!(titles(&mut node, false, 21..elected).is_empty());
             assert_eq!(titles(&mut node, true, elected..99).len(), count);
         }
+    }
+
+    #[test]
+    fn a_new_leader_repeats_no_message_of_which_it_learns() {
+        let [mut former, mut new] = [WallTime(0); 2].map(OutageMessages::new);
+        let mut reported = BTreeSet::new();
+        assert_eq!(
+            shared_titles(&mut former, &mut reported, true, 21..26).len(),
+            1
+        );
+
+        // The keys arrive only after the election.
+        assert!(titles(&mut new, false, 21..26).is_empty());
+        assert!(titles(&mut new, true, 26..28).is_empty());
+        assert!(shared_titles(&mut new, &mut reported, true, 28..99).is_empty());
     }
 
     #[test]

@@ -176,14 +176,35 @@ fn changed_details_are_an_update_and_no_end() {
 }
 
 #[test]
-fn a_new_leader_repeats_or_ends_the_alarms_of_a_crashed_one() {
-    for (alarm, last) in [(Some("a"), "a"), (None, "Over: a")] {
+fn an_alarm_gets_each_message_once_across_elections() {
+    for is_target_down in [false, true] {
         let mut cluster = Cluster::started();
+        cluster.is_target_down = is_target_down;
         cluster.run(Some("a"), 5);
+        cluster.is_target_down = false;
+
+        for (node, after_crash, seconds) in [(1, true, 5), (2, false, 60), (0, true, 60)] {
+            cluster.elect(node, after_crash);
+            cluster.run(Some("a"), seconds);
+        }
         cluster.elect(1, true);
-        cluster.run(alarm, 60);
-        assert_eq!(cluster.titles(), ["a", last]);
+        cluster.run(None, 60);
+        assert_eq!(cluster.titles(), ["a", "Over: a"]);
     }
+}
+
+#[test]
+fn an_alarm_returns_although_the_leader_was_lost_with_its_end() {
+    let mut cluster = Cluster::started();
+    cluster.run(Some("a"), 60);
+    cluster.run(None, 15);
+
+    // No follower copies this end.
+    let end = cluster.nodes[0].compare(&active(None), LEASE, cluster.now);
+    cluster.received.extend(end.into_iter().map(|it| it.1));
+    cluster.elect(1, true);
+    cluster.run(Some("a"), 60);
+    assert_eq!(cluster.titles(), ["a", "Over: a", "a"]);
 }
 
 #[test]

@@ -1,0 +1,355 @@
+//! The nftables rules that close a host's internal ports. They open no port, and change no other
+//! table.
+//!
+//! `twinsite render firewall` prints them, and the node keeps loaded rules current.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use twinsite_model::ClusterSpec;
+use twinsite_model::spec::{NodeSpec, UpstreamSpec};
+
+/// The table of the rules, in the family `inet`.
+pub const TABLE: &str = "twinsite_host";
+/// The file beside `node.toml` that has the operator's own rules.
+pub const ADDITIONS_FILE: &str = "firewall.nft";
+
+const SSH_CONFIG: &str = "/etc/ssh/sshd_config";
+const SSH_DEFAULT_PORT: u16 = 22;
+
+/// A local port that only nodes may reach.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct RestrictedPort {
+    port: u16,
+    why: &'static str,
+    admits_monitors: bool,
+}
+
+/// The rules for the host of a node or of an upstream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostRules {
+    /// The source addresses of the nodes.
+    nodes: BTreeSet<IpAddr>,
+    /// The addresses at which clients use a port that is restricted at all other addresses.
+    exceptions: BTreeSet<SocketAddr>,
+    restricted: Vec<RestrictedPort>,
+    label: RulesLabel,
+}
+
+/// The comment of the first rule. It shows a node whether the loaded rules are current.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RulesLabel {
+    /// Checksum of the names of the cluster and the host.
+    pub host: u32,
+    /// Checksum of all that follows from the specification.
+    pub content: u32,
+    /// Whether the node may replace the rules. Other rules may have been edited by hand.
+    pub is_managed: bool,
+}
+
+impl fmt::Display for RulesLabel {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keeper = if self.is_managed { "managed" } else { "manual" };
+        let Self { host, content, .. } = self;
+        write!(formatter, "rules {host:08x} {content:08x} {keeper}")
+    }
+}
+
+impl RulesLabel {
+    /// Returns `None` for any other comment.
+    pub fn read(comment: &str) -> Option<Self> {
+        let ["rules", host, content, keeper] = comment.split(' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        Some(Self {
+            host: u32::from_str_radix(host, 16).ok()?,
+            content: u32::from_str_radix(content, 16).ok()?,
+            is_managed: keeper == "managed",
+        })
+    }
+}
+
+impl HostRules {
+    /// Returns the rules for a node's host. `metrics` is the address from its `node.toml`.
+    pub fn of_node(spec: &ClusterSpec, node: &NodeSpec, metrics: Option<SocketAddr>) -> Self {
+        let only_nodes = |port, why| RestrictedPort {
+            port,
+            why,
+            admits_monitors: false,
+        };
+        let mut restricted = vec![only_nodes(node.peer.port(), "Consensus and reports.")];
+
+        restricted.extend(metrics.map(|metrics| RestrictedPort {
+            port: metrics.port(),
+            why: "Metrics.",
+            admits_monitors: true,
+        }));
+
+        let redis = spec.redis_server(node.id);
+        restricted.extend(redis.map(|redis| only_nodes(redis.address.port(), "Redis.")));
+
+        let upstreams = spec.upstreams.iter().filter(|it| runs_on_host(it, node));
+        restricted.extend(upstreams.filter_map(upstream_restriction));
+
+        let own = node.http.iter().chain(&node.https).copied();
+        Self::new(spec, node.name.as_str(), restricted, own)
+    }
+
+    /// Returns the rules for a host that has an upstream, and no node.
+    pub fn of_upstream(spec: &ClusterSpec, upstream: &UpstreamSpec) -> Self {
+        let restricted = upstream_restriction(upstream).into_iter().collect();
+        Self::new(spec, upstream.name.as_str(), restricted, std::iter::empty())
+    }
+
+    /// `own` lists the host's own addresses for clients.
+    fn new(
+        spec: &ClusterSpec,
+        name: &str,
+        restricted: Vec<RestrictedPort>,
+        own: impl Iterator<Item = SocketAddr>,
+    ) -> Self {
+        let floating = spec.floating_ips.iter().flat_map(|ip| {
+            let ports = ip.ports.iter();
+            ports.map(|port| SocketAddr::new(ip.address, *port))
+        });
+        let exceptions: BTreeSet<_> = floating
+            .chain(own)
+            .filter(|address| restricted.iter().any(|it| it.port == address.port()))
+            .collect();
+        let nodes = node_addresses(spec);
+
+        // The port of the metrics is left out, because it does not follow from the specification.
+        let ports = restricted.iter().filter(|it| !it.admits_monitors);
+        let ports: BTreeSet<_> = ports.map(|it| it.port).collect();
+        let open = exceptions.iter().filter(|it| ports.contains(&it.port()));
+        let content = [words(&nodes), words(&ports), words(open)].join("\n");
+
+        let label = RulesLabel {
+            host: crc32c::crc32c(format!("{} {name}", spec.cluster).as_bytes()),
+            content: crc32c::crc32c(content.as_bytes()),
+            is_managed: false,
+        };
+        Self {
+            nodes,
+            exceptions,
+            restricted,
+            label,
+        }
+    }
+
+    /// Permits the node to replace the rules.
+    #[must_use]
+    pub const fn managed(mut self) -> Self {
+        self.label.is_managed = true;
+        self
+    }
+
+    /// Leaves the ports of this machine's SSH server open, whatever the specification says.
+    #[must_use]
+    pub fn sparing_ssh(mut self) -> Self {
+        let ports = ssh_ports(Path::new(SSH_CONFIG));
+        self.restricted.retain(|it| !ports.contains(&it.port));
+        self
+    }
+
+    pub const fn label(&self) -> RulesLabel {
+        self.label
+    }
+
+    pub fn restricts(&self, port: u16) -> bool {
+        self.restricted.iter().any(|it| it.port == port)
+    }
+
+    /// Returns the definition of the table, for `nft -f`.
+    pub fn table(&self) -> String {
+        let (ipv4, ipv6): (Vec<_>, Vec<_>) = self.nodes.iter().partition(|it| it.is_ipv4());
+        let mut text = format!("table inet {TABLE} {{\n");
+        text += "  # Source addresses of the nodes. Behind NAT, add the translated addresses.\n";
+        text += &set("nodes4", "ipv4_addr", &ipv4);
+        text += &set("nodes6", "ipv6_addr", &ipv6);
+
+        text += "  # Anyone else who may read metrics: add your Prometheus servers.\n";
+        text += &set("monitors4", "ipv4_addr", &[]);
+        text += &set("monitors6", "ipv6_addr", &[]);
+
+        text + &self.chain() + "}\n"
+    }
+
+    fn chain(&self) -> String {
+        let mut lines = vec![
+            "# The chain precedes address translation, so it also protects the ports of containers."
+                .to_owned(),
+            "type filter hook prerouting priority -150; policy accept;".to_owned(),
+            format!("iif lo accept comment \"{}\"", self.label),
+            "fib daddr type != local accept".to_owned(),
+        ];
+
+        for address in &self.exceptions {
+            let family = if address.is_ipv4() { "ip" } else { "ip6" };
+            let (ip, port) = (address.ip(), address.port());
+            lines.push("# Clients use this address, whose port is restricted elsewhere.".into());
+            lines.push(format!("{family} daddr {ip} tcp dport {port} accept"));
+        }
+
+        for restricted in &self.restricted {
+            lines.push(format!("# {}", restricted.why));
+            for (family, version) in [("ip", 4), ("ip6", 6)] {
+                let port = restricted.port;
+                let mut rule = format!("tcp dport {port} {family} saddr != @nodes{version}");
+                if restricted.admits_monitors {
+                    let _ = write!(rule, " {family} saddr != @monitors{version}"); // cannot fail
+                }
+                lines.push(rule + " drop");
+            }
+        }
+        format!("  chain input {{\n    {}\n  }}\n", lines.join("\n    "))
+    }
+}
+
+/// Returns the source addresses that the rules admit.
+pub fn node_addresses(spec: &ClusterSpec) -> BTreeSet<IpAddr> {
+    let nodes = spec.nodes.iter();
+    let addresses = nodes.flat_map(|node| node.http.iter().chain([&node.peer, &node.api]));
+    addresses.map(SocketAddr::ip).collect()
+}
+
+/// Whether an upstream has one of a node's addresses.
+pub fn runs_on_host(upstream: &UpstreamSpec, node: &NodeSpec) -> bool {
+    let Ok(address) = upstream.address.parse::<SocketAddr>() else {
+        return false;
+    };
+    let own = node.http.iter().chain(&node.https);
+    own.chain([&node.peer, &node.api])
+        .any(|own| own.ip() == address.ip())
+}
+
+/// Returns `None` for a Unix socket.
+pub fn upstream_port(upstream: &UpstreamSpec) -> Option<u16> {
+    upstream.address.rsplit_once(':')?.1.parse().ok()
+}
+
+/// Whether an upstream reads the client's address from forwarded headers or a PROXY header.
+pub fn trusts_senders(upstream: &UpstreamSpec) -> bool {
+    !upstream.is_tcp() || upstream.proxy_protocol.is_some()
+}
+
+fn upstream_restriction(upstream: &UpstreamSpec) -> Option<RestrictedPort> {
+    let port = upstream_port(upstream).filter(|_| trusts_senders(upstream))?;
+    Some(RestrictedPort {
+        port,
+        why: "An upstream trusts the client details in forwarded headers from any sender.",
+        admits_monitors: false,
+    })
+}
+
+/// Returns the default port, and the ports in OpenSSH's configuration and its folder `.d`.
+fn ssh_ports(config: &Path) -> BTreeSet<u16> {
+    let folder = std::fs::read_dir(config.with_extension("d"));
+    let included = folder.into_iter().flatten().flatten().map(|it| it.path());
+
+    let mut ports = BTreeSet::from([SSH_DEFAULT_PORT]);
+    for file in included.chain([config.to_owned()]) {
+        let content = std::fs::read(file).unwrap_or_default();
+        let text = String::from_utf8_lossy(&content);
+        ports.extend(text.lines().filter_map(ssh_port_in));
+    }
+    ports
+}
+
+fn ssh_port_in(line: &str) -> Option<u16> {
+    let is_separator = |letter: char| letter.is_whitespace() || matches!(letter, '=' | '"');
+    let mut words = line.split(is_separator).filter(|word| !word.is_empty());
+    let (key, value) = (words.next()?, words.next()?);
+
+    match key.to_ascii_lowercase().as_str() {
+        "port" => value.parse().ok(),
+        // The last group of a bare IPv6 address is no port.
+        "listenaddress" if value.parse::<IpAddr>().is_err() => {
+            value.rsplit_once(':')?.1.parse().ok()
+        }
+        _ => None,
+    }
+}
+
+fn words(values: impl IntoIterator<Item: ToString>) -> String {
+    let words: Vec<_> = values.into_iter().map(|it| it.to_string()).collect();
+    words.join(", ")
+}
+
+fn set(name: &str, kind: &str, elements: &[&IpAddr]) -> String {
+    let elements = if elements.is_empty() {
+        String::new()
+    } else {
+        format!("; elements = {{ {} }}", words(elements))
+    };
+    format!("  set {name} {{ type {kind}{elements}; }}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn example() -> ClusterSpec {
+        twinsite_model::spec::from_toml(include_str!("../../../../deploy/example/cluster.toml"))
+            .unwrap()
+    }
+
+    fn label(spec: &ClusterSpec, metrics: Option<SocketAddr>) -> RulesLabel {
+        HostRules::of_node(spec, &spec.nodes[0], metrics).label()
+    }
+
+    #[test]
+    fn the_label_changes_with_the_rules_of_the_specification() {
+        let mut spec = example();
+        spec.upstreams[0].address = format!("{}:80", spec.nodes[0].peer.ip());
+        let before = label(&spec, None);
+        assert_eq!(label(&spec, "10.1.0.1:7102".parse().ok()), before);
+
+        let changes: [fn(&mut ClusterSpec); 3] = [
+            |spec| spec.floating_ips[0].address = [203, 0, 113, 99].into(),
+            |spec| spec.upstreams[0].address += "80",
+            |spec| drop(spec.nodes.pop()),
+        ];
+        for change in changes {
+            let mut changed = spec.clone();
+            change(&mut changed);
+            let after = label(&changed, None);
+            assert!(after.host == before.host && after.content != before.content);
+        }
+
+        spec.routes.clear();
+        assert_eq!(label(&spec, None), before);
+    }
+
+    #[test]
+    fn the_ports_of_ssh_are_found_in_all_its_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = folder.path().join("sshd_config");
+        let included = config.with_extension("d");
+        std::fs::create_dir(&included).unwrap();
+        std::fs::write(
+            &config,
+            "#Port 1\r\n\tPORT = 2022\r\nListenAddress fd00::3\n",
+        )
+        .unwrap();
+        std::fs::write(included.join("own.conf"), "ListenAddress [::]:8022 # ours").unwrap();
+
+        assert_eq!(ssh_ports(&config), [22, 2_022, 8_022].into());
+    }
+
+    proptest! {
+        #[test]
+        fn a_label_is_read_back(host: u32, content: u32, is_managed: bool) {
+            let label = RulesLabel { host, content, is_managed };
+            prop_assert_eq!(RulesLabel::read(&label.to_string()), Some(label));
+        }
+
+        #[test]
+        fn other_text_is_no_label_and_no_port(text in "[^rRpPlL]*") {
+            prop_assert_eq!(RulesLabel::read(&text), None);
+            prop_assert_eq!(ssh_port_in(&text), None);
+        }
+    }
+}

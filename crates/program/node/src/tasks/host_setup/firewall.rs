@@ -1,0 +1,199 @@
+//! Keeps the host's firewall rules current. Only `twinsite-firewall` or the operator loads them in
+//! the first place, so a host without rules gets none.
+
+use super::SpecWatch;
+use crate::tasks::shared::NodeShared;
+use parking_lot::Mutex;
+use std::io;
+use std::process::Stdio;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use twinsite_controller::FaultKind;
+use twinsite_floating_ip::RuleComments;
+use twinsite_model::spec::NodeSpec;
+use twinsite_model::{ClusterSpec, NodeId};
+use twinsite_node_config::config::NodeConfig;
+use twinsite_node_config::firewall::{ADDITIONS_FILE, HostRules, RulesLabel, TABLE};
+
+const NFT_TIMEOUT: Duration = Duration::from_secs(10);
+const RENDER_AGAIN: &str = "load the output of `twinsite render firewall` there, or enable \
+                            twinsite-firewall";
+
+/// `None` if this process cannot read the kernel's rules.
+static COMMENTS: LazyLock<Option<Mutex<RuleComments>>> =
+    LazyLock::new(|| RuleComments::open().ok().map(Mutex::new));
+
+/// The rules in the kernel, compared with those of a specification.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LoadedRules {
+    /// The kernel has no rules for this node.
+    Absent,
+    Current,
+    /// They differ, and the node may replace them.
+    Outdated,
+    /// They differ, and the operator has loaded them.
+    OutdatedManual,
+    /// Version 0.18 or older has rendered them.
+    Unlabelled,
+}
+
+impl LoadedRules {
+    fn of(comments: &[String], wanted: RulesLabel) -> Self {
+        match comments.iter().find_map(|it| RulesLabel::read(it)) {
+            None if comments.is_empty() => Self::Absent,
+            None => Self::Unlabelled,
+            Some(label) if label.host != wanted.host => Self::Absent,
+            Some(label) if label.content == wanted.content => Self::Current,
+            Some(label) if label.is_managed => Self::Outdated,
+            Some(_) => Self::OutdatedManual,
+        }
+    }
+
+    /// Asks the kernel. The call blocks.
+    fn read(me: &NodeSpec, wanted: RulesLabel) -> Self {
+        // A demo must not touch the rules of a real node on the same host.
+        if me.peer.ip().is_loopback() {
+            return Self::Absent;
+        }
+
+        let comments = COMMENTS.as_ref().map(|it| it.lock().of_table(TABLE));
+        Self::of(&comments.and_then(Result::ok).unwrap_or_default(), wanted)
+    }
+}
+
+fn rules(config: &NodeConfig, spec: &ClusterSpec, me: &NodeSpec) -> HostRules {
+    let metrics = config.metrics.as_ref().map(|metrics| metrics.listen);
+    HostRules::of_node(spec, me, metrics).managed()
+}
+
+/// Replaces outdated rules, or reports them as a fault. Never returns.
+pub(in crate::tasks) async fn keep_current(config: NodeConfig, shared: Arc<NodeShared>) {
+    let mut watch = SpecWatch::new(Arc::clone(&shared));
+    loop {
+        let (spec, me) = watch.next().await;
+        let rules = rules(&config, &spec, &me);
+        let wanted = rules.label();
+        let Ok(loaded) = spawn_blocking(move || LoadedRules::read(&me, wanted)).await else {
+            continue;
+        };
+
+        let fault = match loaded {
+            LoadedRules::Absent | LoadedRules::Current | LoadedRules::Unlabelled => None,
+            LoadedRules::OutdatedManual => Some(format!(
+                "its firewall rules were loaded by hand, and are outdated; {RENDER_AGAIN}"
+            )),
+            LoadedRules::Outdated => replace(&config, rules).await.err().map(|why| {
+                format!(
+                    "its firewall rules are outdated, and cannot be replaced ({why}); repair \
+                     that, and run `systemctl reload twinsite-firewall` there"
+                )
+            }),
+        };
+        shared.node.faults.set(FaultKind::Firewall, fault);
+    }
+}
+
+/// Returns why the rules of this host would not follow `spec`, unless that is a fault already. The
+/// call blocks.
+pub(in crate::tasks) fn obstacle(
+    config: &NodeConfig,
+    spec: &ClusterSpec,
+    me: NodeId,
+    is_in_force: bool,
+) -> Option<String> {
+    let me = spec.node(me)?;
+    match LoadedRules::read(me, rules(config, spec, me).label()) {
+        LoadedRules::Unlabelled => Some(format!(
+            "has firewall rules of an older version, which follow no change; {RENDER_AGAIN}"
+        )),
+        LoadedRules::OutdatedManual if !is_in_force => Some(format!(
+            "has firewall rules that were loaded by hand; after this change, {RENDER_AGAIN}"
+        )),
+        LoadedRules::Outdated if !is_in_force => {
+            let why = additions(config).err()?;
+            Some(format!("cannot replace its firewall rules: {why}"))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the operator's own rules, which each replacement of the table would remove.
+fn additions(config: &NodeConfig) -> Result<Vec<u8>, String> {
+    let path = config.file.with_file_name(ADDITIONS_FILE);
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.map_err(|error| format!("the node cannot read {}: {error}", path.display())),
+    }
+}
+
+/// Replaces the table in one transaction. After an error, the former rules stay.
+async fn replace(config: &NodeConfig, rules: HostRules) -> Result<(), String> {
+    // The deletion fails if the operator has just stopped the firewall, which then stays off.
+    let table = rules.sparing_ssh().table();
+    let mut script = format!("delete table inet {TABLE}\n{table}").into_bytes();
+    script.extend(additions(config)?);
+    script.push(b'\n');
+
+    let output = timeout(NFT_TIMEOUT, run_nft(&script)).await;
+    let output = output.map_err(|_| "nft does not finish".to_owned())?;
+    let output = output.map_err(|error| format!("cannot run nft: {error}"))?;
+    if output.status.success() {
+        tracing::info!("firewall rules replaced");
+        return Ok(());
+    }
+
+    // nft prints the place, the error, and then the faulty line. The place is one in `script`.
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let error = errors.split_once("Error: ").map_or(&*errors, |it| it.1);
+    let lines: Vec<_> = error.lines().take(2).map(str::trim).collect();
+    Err(format!("nft: {}", lines.join(": ")))
+}
+
+async fn run_nft(script: &[u8]) -> io::Result<std::process::Output> {
+    let mut child = Command::new("nft")
+        .args(["-f", "-"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    if let Some(mut input) = child.stdin.take() {
+        // If nft does not read the script, its output tells why.
+        input.write_all(script).await.ok();
+    }
+    child.wait_with_output().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_managed_rules_of_this_node_are_replaced() {
+        let label = |host, content, is_managed| RulesLabel {
+            host,
+            content,
+            is_managed,
+        };
+        let wanted = label(1, 1, true);
+
+        for (loaded, expected) in [
+            (label(1, 1, false), LoadedRules::Current),
+            (label(1, 2, true), LoadedRules::Outdated),
+            (label(1, 2, false), LoadedRules::OutdatedManual),
+            (label(2, 2, true), LoadedRules::Absent),
+        ] {
+            let comments = ["the operator's own".to_owned(), loaded.to_string()];
+            assert_eq!(LoadedRules::of(&comments, wanted), expected);
+        }
+        assert_eq!(LoadedRules::of(&[], wanted), LoadedRules::Absent);
+        assert_eq!(
+            LoadedRules::of(&[String::new()], wanted),
+            LoadedRules::Unlabelled
+        );
+    }
+}

@@ -1,0 +1,114 @@
+//! An upgrade from the real package of the previous release: tried on one host, undone, repeated
+//! and finished.
+
+use super::deploy::{DEPLOY, GRA, SBG, assert_refused, bare_hosts, describe_web_service_with};
+use super::field::{FLOATING, Field};
+use crate::operation::participant::Participant;
+use serde_json::Value;
+use twinsite_tests::{build_folder, skip};
+
+const OLD: &str = "0.18.0";
+const NEW: &str = env!("CARGO_PKG_VERSION");
+const GO_BACK: &str = "twinsite deploy --user admin --package previous.deb";
+
+fn json(field: &Field, command: &str) -> Value {
+    serde_json::from_str(&field.type_in(&format!("twinsite {command} --json"))).unwrap()
+}
+
+/// What the cluster has stored so far.
+struct Stored {
+    spec: String,
+    moves: Vec<Value>,
+    keys: u32,
+}
+
+impl Stored {
+    fn of(field: &Field) -> Self {
+        Self {
+            spec: field.type_in("twinsite spec show"),
+            moves: Vec::new(),
+            keys: 0,
+        }
+    }
+
+    /// Checks the nodes' versions, and that nothing is lost. Then it stores more.
+    #[track_caller]
+    fn expect(&mut self, field: &Field, versions: [&str; 3]) {
+        let status = json(field, "status");
+        let nodes = status["nodes"].as_array().unwrap().iter();
+        let running: Vec<_> = nodes.map(|node| &node["version"]).collect();
+        assert_eq!(running, versions);
+        assert_eq!(status["headline"]["severity"], "good", "{status:#}");
+        assert_eq!(field.type_in("twinsite spec show"), self.spec);
+
+        let events = json(field, "events");
+        let moves = events.as_array().unwrap().iter();
+        let moves: Vec<_> = moves.map(|it| it["steps"].clone()).collect();
+        assert!(self.moves.iter().all(|known| moves.contains(known)));
+        self.moves = moves;
+
+        assert_eq!(
+            field.host(SBG).must("redis-cli dbsize"),
+            self.keys.to_string()
+        );
+        self.keys += 1;
+        let write = format!("redis-cli set key-{} value", self.keys);
+        assert_eq!(field.host(GRA).must(&write), "OK");
+    }
+}
+
+#[test]
+fn an_upgrade_is_tried_undone_and_finished_without_closing_a_websocket() {
+    let previous = build_folder().with_file_name("previous/twinsite.deb");
+    if !previous.exists() {
+        return skip("it needs the previous release; `cargo xtask accept packages` builds it");
+    }
+    let Some(mut field) = bare_hosts() else {
+        return;
+    };
+
+    // The previous release founds the cluster with its own commands.
+    field.type_in(&format!(
+        "ln -s {} previous.deb && dpkg-deb --extract previous.deb old",
+        previous.display()
+    ));
+    describe_web_service_with(&mut field, "old/usr/bin/twinsite", "--managed-redis");
+    field.type_in(&format!("old/usr/bin/{GO_BACK}"));
+    let participant = Participant::join(&field.switch, FLOATING);
+    let mut stored = Stored::of(&field);
+    stored.expect(&field, [OLD; 3]);
+
+    field.type_in(&format!("{DEPLOY} --host sbg-1"));
+    stored.expect(&field, [OLD, NEW, OLD]);
+    let too_early = field.try_out("twinsite upgrade finish");
+    assert!(too_early.err.contains("gra-1 runs 0.18.0"), "{too_early:?}");
+
+    assert!(field.type_in(DEPLOY).contains("You can go back"));
+    stored.expect(&field, [NEW; 3]);
+    let status = field.type_in("twinsite status");
+    assert!(status.contains("keeps format 18"), "{status}");
+    let spare = field.try_out(
+        "cp meet/cluster.toml spare.toml
+         printf '[[floating_ip]]\\nname = \"spare\"\\naddress = \"203.0.113.30\"\\n' >> spare.toml
+         echo 'spare_of = \"public\"' >> spare.toml
+         twinsite apply spare.toml",
+    );
+    assert!(spare.err.contains("twinsite upgrade finish"), "{spare:?}");
+
+    field.type_in(GO_BACK);
+    stored.expect(&field, [OLD; 3]);
+
+    field.type_in(DEPLOY);
+    stored.expect(&field, [NEW; 3]);
+    assert!(
+        field
+            .type_in("twinsite upgrade finish")
+            .contains("is finished")
+    );
+    assert!(!field.type_in("twinsite status").contains("UPGRADE"));
+
+    let one_host = format!("{GO_BACK} --host wit-1");
+    assert_refused(&field, &one_host, &["reads format 18 at most"]);
+    stored.expect(&field, [NEW; 3]);
+    participant.assert_connected();
+}
