@@ -6535,6 +6535,9 @@ pub struct HostCheck {
     /// The parts of `spec_json` that this host would not follow by itself, one line each.
     #[prost(string, repeated, tag = "16")]
     pub not_followed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The version of the installed program, if that reads fewer formats than the running one. The next start would use it.
+    #[prost(string, tag = "17")]
+    pub older_installed_version: ::prost::alloc::string::String,
 }
 /// The result of a test notification.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

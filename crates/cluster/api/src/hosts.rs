@@ -4,7 +4,7 @@ use crate::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::released_text;
 use twinsite_model::spec::{NodeSpec, RouteSpec, UpstreamSpec};
-use twinsite_model::{ClusterSpec, NodeId, State, Verdict};
+use twinsite_model::{ClusterSpec, Format, NodeId, State, Verdict};
 
 type Host<'a> = (&'a NodeSpec, &'a v1::HostCheck);
 
@@ -80,7 +80,23 @@ pub(crate) fn differences(spec: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<S
             add(problem.clone());
         }
     }
+
+    lines.extend(older_programs(checks));
     lines
+}
+
+/// Returns a line for each host whose next start would use an older program than it runs.
+pub(crate) fn older_programs(checks: &[v1::HostCheck]) -> impl Iterator<Item = String> {
+    let older = checks
+        .iter()
+        .filter(|check| !check.older_installed_version.is_empty());
+    older.map(|check| {
+        format!(
+            "{} runs {}, but its next start would use the installed {}; run `twinsite deploy` \
+             with the package that you want",
+            check.node_name, check.version, check.older_installed_version
+        )
+    })
 }
 
 /// Returns the most common value; in a tie, the one that comes first.
@@ -164,8 +180,21 @@ pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> V
     let peers = wanted
         .nodes
         .iter()
-        .filter_map(|NodeSpec { name, peer, .. }| {
+        .filter_map(|NodeSpec { id, name, peer, .. }| {
             let failure = failure(checks, |check| check.peer_probes.get(name.as_str()))?;
+            let own = checks.iter().find(|check| check.node == id.0);
+            let Some(own) = own.filter(|check| check.error.is_empty()) else {
+                return Some(format!(
+                    "{name} does not report, so it cannot learn its new `peer` ({peer}), and \
+                     would stay cut off; keep its former `peer` until it runs again"
+                ));
+            };
+
+            // A refusal shows that the path is open, and such a node moves its listener itself.
+            let moves_listener = Format::of_version(&own.version) >= Some(Format::MOVE_RESULTS);
+            if moves_listener && failure.contains("refused") {
+                return None;
+            }
             Some(format!(
                 "the new `peer` of {name} ({peer}) does not respond {failure}; the node is cut off \
                  until it listens there"
@@ -301,6 +330,23 @@ mod tests {
         };
         let checks = spec.nodes.iter().map(check).collect();
         (spec, checks)
+    }
+
+    #[test]
+    fn a_new_peer_port_is_a_warning_only_if_the_node_would_not_follow() {
+        let warning = |version: &str, own_error: &str, probe: &str| {
+            let (spec, mut checks) = cluster();
+            checks[0].version = version.to_owned();
+            checks[0].error = own_error.to_owned();
+            checks[1].peer_probes = [("gra-1".to_owned(), probe.to_owned())].into();
+            failed_probes(&spec, &checks).concat()
+        };
+
+        let refused = "Connection refused";
+        assert_eq!(warning("0.19.0", "", refused), "");
+        assert!(warning("0.18.0", "", refused).contains("until it listens"));
+        assert!(warning("0.19.0", "", "not connected").contains("until it listens"));
+        assert!(warning("", "it does not respond", refused).contains("cannot learn"));
     }
 
     #[test]

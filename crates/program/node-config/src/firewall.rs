@@ -3,6 +3,8 @@
 //!
 //! `twinsite render firewall` prints them, and the node keeps loaded rules current.
 
+mod ssh;
+
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -14,9 +16,6 @@ use twinsite_model::spec::{NodeSpec, UpstreamSpec};
 pub const TABLE: &str = "twinsite_host";
 /// The file beside `node.toml` that has the operator's own rules.
 pub const ADDITIONS_FILE: &str = "firewall.nft";
-
-const SSH_CONFIG: &str = "/etc/ssh/sshd_config";
-const SSH_DEFAULT_PORT: u16 = 22;
 
 /// A local port that only nodes may reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -148,7 +147,7 @@ impl HostRules {
     /// Leaves the ports of this machine's SSH server open, whatever the specification says.
     #[must_use]
     pub fn sparing_ssh(mut self) -> Self {
-        let ports = ssh_ports(Path::new(SSH_CONFIG));
+        let ports = ssh::ports(Path::new("/etc"));
         self.restricted.retain(|it| !ports.contains(&it.port));
         self
     }
@@ -243,35 +242,6 @@ fn upstream_restriction(upstream: &UpstreamSpec) -> Option<RestrictedPort> {
     })
 }
 
-/// Returns the default port, and the ports in OpenSSH's configuration and its folder `.d`.
-fn ssh_ports(config: &Path) -> BTreeSet<u16> {
-    let folder = std::fs::read_dir(config.with_extension("d"));
-    let included = folder.into_iter().flatten().flatten().map(|it| it.path());
-
-    let mut ports = BTreeSet::from([SSH_DEFAULT_PORT]);
-    for file in included.chain([config.to_owned()]) {
-        let content = std::fs::read(file).unwrap_or_default();
-        let text = String::from_utf8_lossy(&content);
-        ports.extend(text.lines().filter_map(ssh_port_in));
-    }
-    ports
-}
-
-fn ssh_port_in(line: &str) -> Option<u16> {
-    let is_separator = |letter: char| letter.is_whitespace() || matches!(letter, '=' | '"');
-    let mut words = line.split(is_separator).filter(|word| !word.is_empty());
-    let (key, value) = (words.next()?, words.next()?);
-
-    match key.to_ascii_lowercase().as_str() {
-        "port" => value.parse().ok(),
-        // The last group of a bare IPv6 address is no port.
-        "listenaddress" if value.parse::<IpAddr>().is_err() => {
-            value.rsplit_once(':')?.1.parse().ok()
-        }
-        _ => None,
-    }
-}
-
 fn words(values: impl IntoIterator<Item: ToString>) -> String {
     let words: Vec<_> = values.into_iter().map(|it| it.to_string()).collect();
     words.join(", ")
@@ -323,22 +293,6 @@ mod tests {
         assert_eq!(label(&spec, None), before);
     }
 
-    #[test]
-    fn the_ports_of_ssh_are_found_in_all_its_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let config = folder.path().join("sshd_config");
-        let included = config.with_extension("d");
-        std::fs::create_dir(&included).unwrap();
-        std::fs::write(
-            &config,
-            "#Port 1\r\n\tPORT = 2022\r\nListenAddress fd00::3\n",
-        )
-        .unwrap();
-        std::fs::write(included.join("own.conf"), "ListenAddress [::]:8022 # ours").unwrap();
-
-        assert_eq!(ssh_ports(&config), [22, 2_022, 8_022].into());
-    }
-
     proptest! {
         #[test]
         fn a_label_is_read_back(host: u32, content: u32, is_managed: bool) {
@@ -347,9 +301,8 @@ mod tests {
         }
 
         #[test]
-        fn other_text_is_no_label_and_no_port(text in "[^rRpPlL]*") {
+        fn other_text_is_no_label(text in "[^r]*") {
             prop_assert_eq!(RulesLabel::read(&text), None);
-            prop_assert_eq!(ssh_port_in(&text), None);
         }
     }
 }

@@ -100,18 +100,18 @@ fn apply(field: &Field, edit: &str, options: &str) -> String {
     ))
 }
 
-/// Describes a web service whose servers have port 80 of their hosts, as a former nginx has.
-fn describe_service_on_hosts(field: &Field) {
+/// Describes a web service whose servers have this port of the nodes' hosts.
+fn describe_service_on_hosts(field: &Field, port: u16) {
     for host in SERVING {
         let unit = WEB_UNIT.replace("ADDRESS", host);
         let install = format!("echo '{unit}' > /etc/systemd/system/web@.service");
         field.host(host).must(&install);
     }
-    control_web_servers(field, "enable", 80);
+    control_web_servers(field, "enable", port);
 
     field.type_in(&format!(
         "twinsite init --site gra={GRA} --site sbg={SBG} --witness wit={WITNESS} --service web \
-         --instance gra={GRA}:80 --instance sbg={SBG}:80 --floating-ip {FLOATING} \
+         --instance gra={GRA}:{port} --instance sbg={SBG}:{port} --floating-ip {FLOATING} \
          --interface eth0 --managed-redis --webhook-file webhook-url"
     ));
 }
@@ -121,7 +121,8 @@ fn strangers_and_clients_find_what_the_manual_promises() {
     let Some(mut field) = bare_hosts() else {
         return;
     };
-    describe_service_on_hosts(&field);
+    // The servers have the port of the floating IP, as a former nginx has.
+    describe_service_on_hosts(&field, 80);
     field.type_in(DEPLOY);
     expect_as_promised(&field, FLOATING, 8_080);
 
@@ -161,6 +162,7 @@ fn strangers_and_clients_find_what_the_manual_promises() {
         0
     );
 
+    restores_lost_rules_only_while_the_firewall_is_on(&field);
     tells_of_rules_that_do_not_follow(&field);
     let replaced = field.type_in("twinsite members replace sbg-1 --address 10.2.0.11 --yes 2>&1");
     assert!(replaced.contains("is still at 10.2.0.1:3002"), "{replaced}");
@@ -194,6 +196,20 @@ fn undoes_a_trial(field: &Field) {
     field.type_in("sed -i 's/:3001/:3000/; s/:8082/:8081/' meet/cluster.toml");
 }
 
+fn restores_lost_rules_only_while_the_firewall_is_on(field: &Field) {
+    println!("lost rules");
+    let [gra, sbg] = SERVING.map(|host| field.host(host));
+    sbg.must("systemctl stop twinsite-firewall");
+
+    // Two restorations take longer than one check at the other host.
+    for _ in 0..2 {
+        gra.must("nft delete table inet twinsite_host");
+        expect_open_ports(field, GRA, &[SSH, API, 8_081]);
+    }
+    assert!(!sbg.must("nft list tables").contains("twinsite_host"));
+    sbg.must("systemctl start twinsite-firewall");
+}
+
 fn tells_of_rules_that_do_not_follow(field: &Field) {
     println!("rules that cannot follow");
     let [gra, sbg] = SERVING.map(|host| field.host(host));
@@ -209,6 +225,7 @@ fn tells_of_rules_that_do_not_follow(field: &Field) {
     }
     let printed = apply(field, "", "");
     assert!(printed.contains("sbg-1 has firewall rules that were loaded by hand"));
+    assert!(printed.contains("gra-1 cannot replace its firewall rules: nft: syntax error"));
     wait_for_status(field, "were loaded by hand, and are outdated");
     wait_for_status(field, "cannot be replaced (nft: syntax error");
     expect_open_ports(field, GRA, &[SSH, API, 8_081]);
@@ -250,7 +267,7 @@ fn leaves_nothing_after_a_purge(field: &Field) {
 #[test]
 fn a_host_on_which_the_node_could_not_work_is_refused_beforehand() {
     let Some(field) = bare_hosts() else { return };
-    describe_service_on_hosts(&field);
+    describe_service_on_hosts(&field, 3_000);
     let sbg = field.host(SBG);
     sbg.must(
         "apt-get update && apt-get install --yes --no-install-recommends ufw firewalld
@@ -261,19 +278,24 @@ fn a_host_on_which_the_node_could_not_work_is_refused_beforehand() {
     for (cause, message, repair) in [
         (
             "ufw allow 22 && ufw allow 7100:7101/tcp && ufw --force enable",
-            "ufw blocks TCP 80, 6380; run `ufw allow 80,6380/tcp`",
+            "ufw blocks TCP 80, 3000, 6380; run `ufw allow 80,3000,6380/tcp`",
             "ufw disable",
         ),
         (
             "systemctl start firewalld && firewall-cmd --add-service http \
              && firewall-cmd --add-port 7100/tcp",
-            "firewalld blocks TCP 6380, 7101;",
+            "firewalld blocks TCP 3000, 6380, 7101;",
             "systemctl stop firewalld",
         ),
         (
             "systemctl start web@8080 && until ss -ltn | grep :8080; do sleep 0.1; done",
             "another program listens at 10.2.0.1:8080",
             "systemctl stop web@8080",
+        ),
+        (
+            "systemctl start web@6380 && until ss -ltn | grep :6380; do sleep 0.1; done",
+            "the server at 10.2.0.1:6380 is no Redis",
+            "systemctl stop web@6380",
         ),
         (
             &format!("ip address add {second_address}"),
@@ -308,7 +330,7 @@ fn a_host_on_which_the_node_could_not_work_is_refused_beforehand() {
     assert_refused(&field, &as_root, &["sbg-1", "Please login as debian"]);
 
     // Neither a firewall that admits the ports nor an empty file system is an obstacle.
-    sbg.must("ufw allow 80,6380/tcp && ufw --force enable");
+    sbg.must("ufw allow 80,3000,6380/tcp && ufw --force enable");
     sbg.must("mkdir -p /var/lib/twinsite/lost+found");
     field.type_in(&format!("{DEPLOY} --plan"));
 }

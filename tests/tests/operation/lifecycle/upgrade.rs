@@ -1,11 +1,12 @@
 //! An upgrade from the real package of the previous release: tried on one host, undone, repeated
 //! and finished.
 
+use super::SOON;
 use super::deploy::{DEPLOY, GRA, SBG, assert_refused, bare_hosts, describe_web_service_with};
 use super::field::{FLOATING, Field};
 use crate::operation::participant::Participant;
 use serde_json::Value;
-use twinsite_tests::{build_folder, skip};
+use twinsite_tests::{build_folder, retry, skip};
 
 const OLD: &str = "0.18.0";
 const NEW: &str = env!("CARGO_PKG_VERSION");
@@ -57,6 +58,24 @@ impl Stored {
     }
 }
 
+/// An interrupted rollback leaves such a host, which could not start after the finish.
+fn refuses_the_finish_while_an_older_program_is_installed(field: &Field) {
+    field.type_in(&format!(
+        "ssh admin@{SBG} 'cat > twinsite && sudo install twinsite /usr/bin' < old/usr/bin/twinsite"
+    ));
+
+    let warning = "next start would use the installed 0.18.0";
+    retry(warning, SOON, || {
+        let status = field.try_out("twinsite status").out;
+        status.contains(warning).then_some(()).ok_or(status)
+    });
+    let finish = field.try_out("twinsite upgrade finish");
+    assert!(
+        finish.code != 0 && finish.err.contains(warning),
+        "{finish:?}"
+    );
+}
+
 #[test]
 fn an_upgrade_is_tried_undone_and_finished_without_closing_a_websocket() {
     let previous = build_folder().with_file_name("previous/twinsite.deb");
@@ -83,6 +102,16 @@ fn an_upgrade_is_tried_undone_and_finished_without_closing_a_websocket() {
     let too_early = field.try_out("twinsite upgrade finish");
     assert!(too_early.err.contains("gra-1 runs 0.18.0"), "{too_early:?}");
 
+    let new_ports = field.type_in(
+        "sed 's/:8080/:8081/' meet/cluster.toml > ports.toml
+         twinsite apply ports.toml --dry-run 2>&1",
+    );
+    assert!(
+        new_ports.contains("gra-1 runs 0.18.0, whose"),
+        "{new_ports}"
+    );
+    assert!(!new_ports.contains("sbg-1 runs"), "{new_ports}");
+
     assert!(field.type_in(DEPLOY).contains("You can go back"));
     stored.expect(&field, [NEW; 3]);
     let status = field.type_in("twinsite status");
@@ -95,6 +124,7 @@ fn an_upgrade_is_tried_undone_and_finished_without_closing_a_websocket() {
     );
     assert!(spare.err.contains("twinsite upgrade finish"), "{spare:?}");
 
+    refuses_the_finish_while_an_older_program_is_installed(&field);
     field.type_in(GO_BACK);
     stored.expect(&field, [OLD; 3]);
 

@@ -136,6 +136,12 @@ impl MaintenanceService for Service {
         request: Request<v1::FinishUpgradeRequest>,
     ) -> Result<Response<v1::FinishUpgradeResponse>, Status> {
         let (caller, given, _) = self.0.change(request, Role::Admin)?;
+        let request = v1::CheckHostsRequest::default();
+        let checks = self.0.backend.check_hosts(request, None).await;
+        if let Some(refusal) = hosts::older_programs(&checks).next() {
+            return Err(ApiError::new(ErrorReason::RuleForbids, refusal).into());
+        }
+
         let format = Format::NEWEST;
         let action = OperatorAction::Propose(Command::RaiseFormat { format });
         let revision = self.0.backend.change(&caller, given, action).await?;

@@ -252,7 +252,9 @@ impl<'a> Deployment<'a> {
 
     /// Takes a backup, and reports the cluster's health.
     fn finish(&self, has_changes: bool, accepts_warning: bool) -> Result<Exit, CliError> {
-        let health = self.cluster.wait_until_good(has_changes, accepts_warning);
+        let health = self
+            .cluster
+            .wait_until_good(self.connections, has_changes, accepts_warning);
 
         if self.cluster.agreed_spec()? == read_folder_spec(self.folder)? {
             // The authority's key may be kept elsewhere, which fails only the trial restore.

@@ -358,6 +358,9 @@ impl Assembly {
         let following = host_setup::firewall::keep_current(config.clone(), Arc::clone(shared));
         tasks.optional("the rules of the firewall", following);
 
+        let watching = host_setup::installed::watch(Arc::clone(shared));
+        tasks.optional("the watch of the installed program", watching);
+
         let storing =
             exclusions::keep_stored(config.data.clone(), node.raft.membership_check().clone());
         tasks.optional("the copy of the exclusions", storing);

@@ -1,6 +1,8 @@
 //! Makes the host follow the agreed specification: its firewall, and the node's own ports.
+//! Also watches the installed program.
 
 pub(super) mod firewall;
+pub(super) mod installed;
 pub(super) mod ports;
 
 use super::shared::NodeShared;

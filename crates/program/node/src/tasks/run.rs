@@ -210,6 +210,7 @@ async fn run_node(
         name: loaded.me.name.clone(),
         sessions,
         sessions_at_start: loaded.spec.sessions.clone(),
+        older_installed_version: parking_lot::Mutex::default(),
         connections: Connections::default(),
         relay: proxy.clone().map(start_relay),
         proxy,

@@ -31,6 +31,8 @@ pub(super) struct NodeShared {
     pub sessions: Sessions,
     /// The settings with which `sessions` runs.
     pub sessions_at_start: twinsite_model::spec::SessionsSpec,
+    /// The version of the installed program, if that reads fewer formats than the running one.
+    pub older_installed_version: parking_lot::Mutex<Option<String>>,
     /// The connections of floating IPs, here and on the other nodes.
     pub connections: Connections,
     /// The data plane; a witness has none.

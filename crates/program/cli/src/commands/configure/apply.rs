@@ -1,6 +1,6 @@
 //! `twinsite apply`: shows the changes in a specification file, then commits them.
 
-use super::port_warnings::port_warnings;
+use super::port_warnings::{older_hosts, port_warnings};
 use super::reverted::{self, RevertedChange, SpecHistoryEntry};
 use super::spec_arguments::ApplyArguments;
 use super::trial::{self, TrialRequest};
@@ -123,7 +123,8 @@ pub(crate) async fn propose_spec(
         .iter()
         .map(ToString::to_string)
         .collect();
-    let of_ports = port_warnings(client, &former, wanted, json_of(wanted)).await;
+    let mut of_ports = port_warnings(client, &former, wanted, json_of(wanted)).await;
+    of_ports.extend(older_hosts(&former, wanted, &seen.nodes));
 
     if dry_run {
         let checked = client.check_spec(&json_of(wanted), proposed.force).await?;
@@ -197,6 +198,8 @@ struct ReadRevisions {
     format: Format,
     /// The trial that was running.
     trial: Option<Trial>,
+    /// The nodes, with their versions.
+    nodes: Vec<v1::NodeState>,
 }
 
 /// Returns the committed specification and the revisions at which it was read.
@@ -214,6 +217,7 @@ async fn committed_spec(client: &Client) -> Result<(ClusterSpec, ReadRevisions),
                 .trial
                 .map(convert::trial)
                 .filter(|trial| trial.outcome.is_none()),
+            nodes: state.nodes,
         },
     ))
 }

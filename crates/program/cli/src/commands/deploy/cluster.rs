@@ -142,9 +142,11 @@ impl<'a> Cluster<'a> {
             .is_ok_and(|now| now.severity() == v1::Severity::Warning)
     }
 
-    /// Waits for a good headline, or also for a warning. Returns the headline with its severity.
+    /// Waits for a good headline, or also for a warning, and until the `deployed` nodes report.
+    /// Returns the headline with its severity.
     pub(super) fn wait_until_good(
         &self,
+        deployed: &[Connection],
         has_changes: bool,
         accepts_warning: bool,
     ) -> Result<String, CliError> {
@@ -157,7 +159,10 @@ impl<'a> Cluster<'a> {
 
         let not_good = |now: &Snapshot| match now.severity() {
             v1::Severity::Good => None,
-            v1::Severity::Warning if accepts_warning => None,
+            v1::Severity::Warning if accepts_warning => {
+                let silence = deployed.iter().find_map(|host| now.silence_of(&host.node));
+                silence.map(|why| why + ".")
+            }
             _ => Some(now.summary()),
         };
         let snapshot = self.wait_for(limit, not_good).map_err(|why| {

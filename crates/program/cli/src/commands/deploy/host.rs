@@ -163,6 +163,12 @@ impl Host<'_> {
             return Ok(());
         }
 
+        // An installed package cannot be taken back, and the next start would use it.
+        if self.plan.package.is_some() {
+            self.show("waiting until the cluster can spare this node");
+            cluster.wait(|now| now.need_for(&self.connection.node))?;
+        }
+
         self.install()?;
         self.copy_files()?;
         if self.plan.activation >= Activation::Reload {
@@ -217,7 +223,9 @@ impl Host<'_> {
             self.check()?;
         }
 
-        self.show("waiting until the cluster can spare this node");
+        if self.plan.package.is_none() {
+            self.show("waiting until the cluster can spare this node");
+        }
         let before = cluster.wait(|now| now.need_for(node))?;
         if self.plan.activation == Activation::Reload {
             return Ok(before);

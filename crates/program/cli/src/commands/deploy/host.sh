@@ -151,6 +151,14 @@ survey_source() {
 	ip route get "$1" 2>/dev/null | sed -n 's/.* src \([^ ]*\).*/source \1/p'
 }
 
+# survey_redis ADDRESS PORT: reports a server there whose reply is not that of a Redis.
+survey_redis() {
+	first=$(timeout 2 bash -c 'exec 3<>"/dev/tcp/$0/$1"; printf "PING\r\n\r\n" >&3; head -c 1 <&3' "$1" "$2" 2>/dev/null) || true
+	case "$first" in
+	[A-Za-z\<]) echo "has foreign-server" ;;
+	esac
+}
+
 # survey_dependency CHECKSUM RELATION: prints the checksum of the package if apt cannot meet its dependency.
 survey_dependency() {
 	apt-get satisfy --simulate --no-remove "$2" >/dev/null 2>&1 || echo "unmet-$1 $2"

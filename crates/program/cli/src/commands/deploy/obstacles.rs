@@ -16,6 +16,15 @@ pub(super) fn on_host(needs: &NetworkNeeds, survey: &Survey) -> Option<String> {
         ));
     }
 
+    if let Some(redis) = needs.redis
+        && survey.lists("has", "foreign-server")
+    {
+        return Some(format!(
+            "the server at {redis} is no Redis; stop that program (`ss -ltnp` names it), or \
+             choose another port"
+        ));
+    }
+
     // A running node holds its addresses itself.
     if survey.is_active(NODE) {
         return None;
@@ -86,6 +95,7 @@ mod tests {
             incoming_ports: [80, 7_100].into(),
             node_addresses: [IpAddr::from([10, 1, 0, 1])].into(),
             other_nodes: Vec::new(),
+            redis: None,
         }
     }
 

@@ -32,6 +32,10 @@ impl Survey {
         for address in &wanted.network.other_nodes {
             script.call("survey_source", &[&address.to_string()]);
         }
+        if let Some(redis) = wanted.network.redis {
+            let (ip, port) = (redis.ip().to_string(), redis.port().to_string());
+            script.call("survey_redis", &[&ip, &port]);
+        }
         for package in packages {
             script.call("survey_version", &[&package.version]);
             for relation in &package.dependencies {

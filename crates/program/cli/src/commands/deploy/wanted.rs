@@ -64,6 +64,8 @@ pub(super) struct NetworkNeeds {
     /// The source addresses that twinsite's firewall admits.
     pub(super) node_addresses: BTreeSet<IpAddr>,
     pub(super) other_nodes: Vec<IpAddr>,
+    /// The address of the managed Redis server on this host.
+    pub(super) redis: Option<SocketAddr>,
 }
 
 impl NetworkNeeds {
@@ -80,6 +82,11 @@ impl NetworkNeeds {
         incoming_ports.extend(ips.clone().flat_map(|ip| &ip.ports));
         incoming_ports.extend(spec.redis_server(me.id).map(|redis| redis.address.port()));
 
+        // The other site uses this host's upstreams. twinsite's firewall keeps strangers out.
+        let rules = firewall::HostRules::of_node(spec, me, None);
+        let upstream_ports = spec.upstreams.iter().filter_map(firewall::upstream_port);
+        incoming_ports.extend(upstream_ports.filter(|port| rules.restricts(*port)));
+
         let interfaces = ips.filter_map(|ip| node.interface(ip).or(node.permanent_interface(ip)));
         let others = spec.nodes.iter().filter(|other| other.id != me.id);
         Self {
@@ -88,6 +95,7 @@ impl NetworkNeeds {
             incoming_ports,
             node_addresses: firewall::node_addresses(spec),
             other_nodes: others.map(|other| other.peer.ip()).collect(),
+            redis: spec.redis_server(me.id).map(|server| server.address),
         }
     }
 }

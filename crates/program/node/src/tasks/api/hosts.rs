@@ -226,8 +226,11 @@ fn inspect(
         .and_then(|host| host.obstacle.as_ref());
     let no_relay = no_relay.map(|why| format!("closes its connections in a planned move: {why}"));
 
+    let older_installed_version = shared.older_installed_version.lock().clone();
+
     v1::HostCheck {
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        older_installed_version: older_installed_version.unwrap_or_default(),
         notification_targets: local_targets(&config.notify)
             .keys()
             .into_iter()

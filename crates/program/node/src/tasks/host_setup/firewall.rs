@@ -5,11 +5,13 @@ use super::SpecWatch;
 use crate::tasks::shared::NodeShared;
 use parking_lot::Mutex;
 use std::io;
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
+use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use twinsite_controller::FaultKind;
@@ -20,6 +22,8 @@ use twinsite_node_config::config::NodeConfig;
 use twinsite_node_config::firewall::{ADDITIONS_FILE, HostRules, RulesLabel, TABLE};
 
 const NFT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The file that exists while `twinsite-firewall` is active.
+const LOADED_MARKER: &str = "/run/twinsite-firewall.loaded";
 const RENDER_AGAIN: &str = "load the output of `twinsite render firewall` there, or enable \
                             twinsite-firewall";
 
@@ -32,6 +36,8 @@ static COMMENTS: LazyLock<Option<Mutex<RuleComments>>> =
 enum LoadedRules {
     /// The kernel has no rules for this node.
     Absent,
+    /// `twinsite-firewall` is active, but another program has removed its rules.
+    Lost,
     Current,
     /// They differ, and the node may replace them.
     Outdated,
@@ -61,7 +67,15 @@ impl LoadedRules {
         }
 
         let comments = COMMENTS.as_ref().map(|it| it.lock().of_table(TABLE));
-        Self::of(&comments.and_then(Result::ok).unwrap_or_default(), wanted)
+        let Some(Ok(comments)) = comments else {
+            return Self::Absent;
+        };
+
+        // The order matters: a stopping unit removes its marker before its rules.
+        if comments.is_empty() && Path::new(LOADED_MARKER).exists() {
+            return Self::Lost;
+        }
+        Self::of(&comments, wanted)
     }
 }
 
@@ -86,12 +100,15 @@ pub(in crate::tasks) async fn keep_current(config: NodeConfig, shared: Arc<NodeS
             LoadedRules::OutdatedManual => Some(format!(
                 "its firewall rules were loaded by hand, and are outdated; {RENDER_AGAIN}"
             )),
-            LoadedRules::Outdated => replace(&config, rules).await.err().map(|why| {
-                format!(
-                    "its firewall rules are outdated, and cannot be replaced ({why}); repair \
-                     that, and run `systemctl reload twinsite-firewall` there"
-                )
-            }),
+            LoadedRules::Outdated | LoadedRules::Lost => {
+                let replaced = replace(&config, rules, loaded).await;
+                replaced.err().map(|why| {
+                    format!(
+                        "its firewall rules are outdated or lost, and cannot be replaced ({why}); \
+                         repair that, and run `systemctl reload twinsite-firewall` there"
+                    )
+                })
+            }
         };
         shared.node.faults.set(FaultKind::Firewall, fault);
     }
@@ -106,7 +123,8 @@ pub(in crate::tasks) fn obstacle(
     is_in_force: bool,
 ) -> Option<String> {
     let me = spec.node(me)?;
-    match LoadedRules::read(me, rules(config, spec, me).label()) {
+    let rules = rules(config, spec, me);
+    match LoadedRules::read(me, rules.label()) {
         LoadedRules::Unlabelled => Some(format!(
             "has firewall rules of an older version, which follow no change; {RENDER_AGAIN}"
         )),
@@ -114,7 +132,9 @@ pub(in crate::tasks) fn obstacle(
             "has firewall rules that were loaded by hand; after this change, {RENDER_AGAIN}"
         )),
         LoadedRules::Outdated if !is_in_force => {
-            let why = additions(config).err()?;
+            let script = script(config, rules, LoadedRules::Outdated);
+            let checked = script.and_then(|it| Handle::current().block_on(nft(&["--check"], &it)));
+            let why = checked.err()?;
             Some(format!("cannot replace its firewall rules: {why}"))
         }
         _ => None,
@@ -130,19 +150,34 @@ fn additions(config: &NodeConfig) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Replaces the table in one transaction. After an error, the former rules stay.
-async fn replace(config: &NodeConfig, rules: HostRules) -> Result<(), String> {
+/// Returns the transaction that puts `rules` in the place of the `loaded` ones.
+fn script(config: &NodeConfig, rules: HostRules, loaded: LoadedRules) -> Result<Vec<u8>, String> {
     // The deletion fails if the operator has just stopped the firewall, which then stays off.
-    let table = rules.sparing_ssh().table();
-    let mut script = format!("delete table inet {TABLE}\n{table}").into_bytes();
+    let mut text = format!("delete table inet {TABLE}\n");
+    if loaded == LoadedRules::Lost {
+        text.insert_str(0, &format!("add table inet {TABLE}\n"));
+    }
+
+    text += &rules.sparing_ssh().table();
+    let mut script = text.into_bytes();
     script.extend(additions(config)?);
     script.push(b'\n');
+    Ok(script)
+}
 
-    let output = timeout(NFT_TIMEOUT, run_nft(&script)).await;
+/// Replaces the table in one transaction. After an error, the former rules stay.
+async fn replace(config: &NodeConfig, rules: HostRules, loaded: LoadedRules) -> Result<(), String> {
+    nft(&[], &script(config, rules, loaded)?).await?;
+    tracing::info!(found = ?loaded, "firewall rules replaced");
+    Ok(())
+}
+
+/// Runs a script. The error is one line.
+async fn nft(options: &[&str], script: &[u8]) -> Result<(), String> {
+    let output = timeout(NFT_TIMEOUT, run_nft(options, script)).await;
     let output = output.map_err(|_| "nft does not finish".to_owned())?;
     let output = output.map_err(|error| format!("cannot run nft: {error}"))?;
     if output.status.success() {
-        tracing::info!("firewall rules replaced");
         return Ok(());
     }
 
@@ -153,8 +188,9 @@ async fn replace(config: &NodeConfig, rules: HostRules) -> Result<(), String> {
     Err(format!("nft: {}", lines.join(": ")))
 }
 
-async fn run_nft(script: &[u8]) -> io::Result<std::process::Output> {
+async fn run_nft(options: &[&str], script: &[u8]) -> io::Result<std::process::Output> {
     let mut child = Command::new("nft")
+        .args(options)
         .args(["-f", "-"])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

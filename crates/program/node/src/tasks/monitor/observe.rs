@@ -40,6 +40,17 @@ pub(in crate::tasks) struct ObservationSources {
     pub format_held_until: Option<WallTime>,
 }
 
+impl ObservationSources {
+    /// While an older program is installed, the hold always lasts another day.
+    fn end_of_format_hold(&self) -> Option<WallTime> {
+        const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+        let has_older_program = self.shared.older_installed_version.lock().is_some();
+        let tomorrow = has_older_program.then(|| WallTime(TokioRuntime::wall_now().0 + DAY_MS));
+        self.format_held_until.max(tomorrow)
+    }
+}
+
 impl HostObservations for ObservationSources {
     fn take_changed_votes(&mut self, state: &State) -> Vec<UpstreamName> {
         self.upstreams.take_changes(state)
@@ -61,7 +72,7 @@ impl HostObservations for ObservationSources {
         HostFacts {
             version: env!("CARGO_PKG_VERSION"),
             format_max: Format::NEWEST,
-            format_held_until: self.format_held_until,
+            format_held_until: self.end_of_format_hold(),
             has_votes: !self.upstreams.is_empty(),
             is_site_reachable: self.upstreams.is_site_reachable(),
             proxy: self

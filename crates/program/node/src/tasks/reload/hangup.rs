@@ -6,6 +6,7 @@
 
 use super::protocol::{ControlStream, Response};
 use crate::error::NodeError;
+use crate::tasks::host_setup::installed::replacement;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -47,12 +48,7 @@ pub(in crate::tasks) async fn follow_hangups(config_file: PathBuf) {
 }
 
 fn run_reload(config_file: &Path) -> io::Result<()> {
-    // The kernel adds this to the path after an upgrade has replaced the file.
-    let running = std::env::current_exe()?;
-    let installed = running
-        .to_str()
-        .and_then(|path| path.strip_suffix(" (deleted)"))
-        .map_or(&*running, Path::new);
+    let installed = replacement().map_or_else(std::env::current_exe, Ok)?;
     let output = Command::new(installed)
         .args(["reload", "--config"])
         .arg(config_file)
