@@ -73,7 +73,9 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
     pub(crate) fn holds_off_until(&self, timing: &Timing) -> Option<Instant> {
         let hold_off = self.hold_off?;
         let factor = (2 * (hold_off.fruitless_terms - 1)).min(TERM_TIME_MAX) as u32;
-        let behind = f64::from(self.position()) + hold_off.jitter;
+
+        // Whatever their jitter, neighbours stay a heartbeat apart. That covers a round trip.
+        let behind = f64::from(2 * self.position()) + hold_off.jitter;
         Some(hold_off.began + timing.election_max * factor + timing.heartbeat.mul_f64(behind))
     }
 
@@ -204,6 +206,29 @@ mod tests {
         let second = request_pre_vote();
         assert!(second > first, "another silence");
         assert_eq!(request_pre_vote(), second);
+    }
+
+    #[test]
+    fn after_a_split_vote_the_jitter_brings_no_two_positions_together() {
+        let timing = Timing::of(Profile::Wan);
+        let began = Instant::now();
+        let stands_at = |me, jitter| {
+            let turn = ElectionTimer {
+                me: NodeId(me),
+                order: [1, 2].map(NodeId).into(),
+                heard: None,
+                helped: None,
+                pre_vote_at: None,
+                hold_off: Some(HoldOff {
+                    fruitless_terms: 2,
+                    began,
+                    jitter,
+                }),
+            };
+            turn.holds_off_until(&timing).unwrap()
+        };
+
+        assert!(stands_at(2, 0.0) >= stands_at(1, 0.99) + timing.heartbeat);
     }
 
     #[test]

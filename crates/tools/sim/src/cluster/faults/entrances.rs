@@ -340,8 +340,9 @@ impl EntranceRun {
             self.wait(STEP, |_| false);
         }
 
-        // Probes, and a node that has just started, follow within this time.
-        self.wait(self.long_delay, |_| false);
+        // Probes, and a node that has just started, follow within the long delay. The leader also
+        // adds up faults that are closer than that, by a clock that may run slow.
+        self.wait(self.long_delay * 10 / 9 + 1_000 * MS, |_| false);
         self.may_be_closed = false;
         self.expect(Rule::Recovers, limit, "a move does not end", is_open)
     }
