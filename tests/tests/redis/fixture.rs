@@ -27,6 +27,7 @@ pub(super) const SOON: Duration = Duration::from_secs(60);
 const LINK_DELAY: Duration = Duration::from_millis(5);
 
 /// The endpoint of one host.
+#[derive(Clone)]
 pub(super) struct Endpoint {
     namespace: String,
     pub address: SocketAddr,
@@ -146,12 +147,22 @@ impl RedisLab {
 
     /// Cuts the links between the sites of the nodes that `is_cut` selects, and heals the others.
     pub(super) fn cut(&self, is_cut: impl Fn(&NodeName, &NodeName) -> bool) {
+        self.shape_links(is_cut, None);
+    }
+
+    /// Limits every link to this many bytes per second.
+    pub(super) fn narrow(&self, rate: u64) {
+        self.shape_links(|_, _| false, Some(rate));
+    }
+
+    fn shape_links(&self, is_cut: impl Fn(&NodeName, &NodeName) -> bool, rate: Option<u64>) {
         let nodes = &self.test.cluster.layout().nodes;
         for from in nodes {
             for to in nodes.iter().filter(|to| to.site != from.site) {
                 let shape = LinkShape {
                     cut: is_cut(&from.name, &to.name) || is_cut(&to.name, &from.name),
                     delay: LINK_DELAY,
+                    rate,
                     ..LinkShape::default()
                 };
                 self.test

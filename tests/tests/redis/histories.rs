@@ -7,13 +7,15 @@ mod call;
 mod checker;
 mod clients;
 mod faults;
+mod messages;
 
 use super::fixture::RedisLab;
-use call::{Call, Command, now, time_of_day};
+use call::{Call, now, time_of_day};
 use checker::Loss;
 use clients::Clients;
 use fastrand::Rng;
 use faults::{Fault, Kind};
+use messages::{Channel, Session};
 use serde_json::Value;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -128,13 +130,32 @@ impl Journal {
         }
     }
 
+    /// Prints the closed subscriptions by kind of fault. Only the loss of a server or a link may
+    /// close one.
+    fn check_closes(&mut self, sessions: &[Session]) {
+        for kind in Kind::ALL {
+            let periods = self.faults.iter().filter(|(each, _)| *each == kind);
+            let closed_in = |(_, period): &(_, _)| {
+                let closed = sessions.iter().filter(|it| it.was_closed_in(period));
+                closed.count()
+            };
+            let closes: usize = periods.map(closed_in).sum();
+
+            println!("{kind:?}: {closes} subscribers disconnected");
+            if closes > 0 && !kind.may_lose_writes() {
+                self.violations
+                    .push(format!("{kind:?} disconnected {closes} subscribers"));
+            }
+        }
+    }
+
     /// Prints the counts. A history that proves too little is a violation.
     fn check_coverage(&mut self, history: &[Call]) {
         let errors = history.iter().filter(|call| !call.is_answered()).count();
         let unknown = history.iter().filter(|call| call.is_unknown()).count();
         let writes = history
             .iter()
-            .filter(|call| call.is_answered() && call.command != Command::Get);
+            .filter(|call| call.is_answered() && call.may_have_written());
         let (excused, binding): (Vec<_>, Vec<_>) =
             writes.partition(|call| self.losses.iter().any(|loss| loss.covers(call.ended)));
         println!(
@@ -178,8 +199,16 @@ fn checked_history(
     faults: impl Iterator<Item = Fault>,
 ) -> Vec<Call> {
     let clients = Clients::start(&lab, random);
+    let channels = Channel::start_all(&lab);
     let mut journal = Journal::record(&mut lab, &clients, faults);
     let history = clients.finish();
+
+    let mut sessions = Vec::new();
+    for (ended, violations) in channels.into_iter().map(Channel::finish) {
+        sessions.extend(ended);
+        journal.violations.extend(violations);
+    }
+    journal.check_closes(&sessions);
 
     journal.check_errors(&history);
     journal.check_coverage(&history);

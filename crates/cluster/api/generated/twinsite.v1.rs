@@ -298,6 +298,9 @@ pub struct UpstreamState {
     /// Whether it is unhealthy while the same server is the primary of another route. That is normal for a probe that admits only replicas.
     #[prost(bool, tag = "19")]
     pub not_replica: bool,
+    /// Whether all its `media_nodes` are unhealthy. New rooms then go to other room servers.
+    #[prost(bool, tag = "20")]
+    pub lacks_media: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Drain {

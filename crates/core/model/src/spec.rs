@@ -178,7 +178,8 @@ impl ClusterSpec {
     /// Each format includes all earlier ones. The checks therefore run from the newest format to
     /// the oldest, and the first match covers every other setting.
     pub(crate) fn required_format(&self) -> Format {
-        if self.floating_ips.iter().any(FloatingIpSpec::is_spare) {
+        let has_media_nodes = self.upstreams.iter().any(|it| !it.media_nodes.is_empty());
+        if has_media_nodes || self.floating_ips.iter().any(FloatingIpSpec::is_spare) {
             Format::MOVE_RESULTS
         } else if self.is_of_format_18() {
             Format::ROUTE_OUTAGES
@@ -362,6 +363,15 @@ impl ClusterSpec {
         self.upstreams
             .iter()
             .find(|upstream| upstream.name == *name)
+    }
+
+    /// Returns the upstreams that have this one among their `media_nodes`.
+    pub fn users_of_media_node<'s>(
+        &'s self,
+        name: &'s UpstreamName,
+    ) -> impl Iterator<Item = &'s UpstreamSpec> {
+        let upstreams = self.upstreams.iter();
+        upstreams.filter(move |it| it.media_nodes.contains(name))
     }
 
     pub fn floating_ip(&self, name: &FloatingIpName) -> Option<&FloatingIpSpec> {

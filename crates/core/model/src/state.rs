@@ -408,6 +408,12 @@ impl State {
         }
     }
 
+    /// Whether a room server has these media nodes, and all of them are unhealthy.
+    pub fn lacks_media(&self, media_nodes: &[UpstreamName]) -> bool {
+        let is_unhealthy = |name| self.verdict(name) == Verdict::Unhealthy;
+        !media_nodes.is_empty() && media_nodes.iter().all(is_unhealthy)
+    }
+
     /// Returns the present session token. It also grows with every forced recovery.
     pub fn session_token(&self) -> SessionToken {
         SessionToken {

@@ -1,4 +1,5 @@
-//! A blocking command, which can continue at another server. The continued command keeps its
+//! A blocking command, which can continue at another server, if the former has ended it.
+//! The continued command keeps its
 //! deadline, because clients give up a connection that outlasts the deadline. It also keeps its
 //! position in each stream.
 

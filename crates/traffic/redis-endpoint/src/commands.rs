@@ -50,7 +50,6 @@ pub(crate) enum CommandClass {
 pub(crate) enum LocalCommand {
     Auth,
     Client,
-    Command,
     Echo,
     Hello,
     Ping,
@@ -98,8 +97,8 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" if arguments.clone().count() > 2 => {
             CommandClass::Once
         }
-        // These writes have the same effect when they are repeated. A count in the reply, as for
-        // `DEL`, may then be that of the repetition. That is a documented limit.
+        // These writes have the same effect when they are repeated. The request replaces a
+        // count of zero, as for `DEL`, that may be due to the first run.
         b"SETEX" | b"PSETEX" | b"MSET" | b"DEL" | b"UNLINK" | b"TOUCH" | b"PERSIST" | b"EXPIRE"
         | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL"
         | b"ZREMRANGEBYSCORE" | b"SETRANGE" => CommandClass::Repeatable,
@@ -120,7 +119,7 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"PUBLISH" | b"SPUBLISH" => CommandClass::Publish,
         b"AUTH" => CommandClass::Local(LocalCommand::Auth),
         b"CLIENT" => CommandClass::Local(LocalCommand::Client),
-        b"COMMAND" => CommandClass::Local(LocalCommand::Command),
+        b"COMMAND" => CommandClass::Repeatable,
         b"ECHO" => CommandClass::Local(LocalCommand::Echo),
         b"HELLO" => CommandClass::Local(LocalCommand::Hello),
         b"PING" => CommandClass::Local(LocalCommand::Ping),

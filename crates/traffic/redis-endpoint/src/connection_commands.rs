@@ -59,18 +59,6 @@ impl ClientSession {
             (LocalCommand::Client, [subcommand, rest @ ..]) => {
                 self.client(&subcommand.to_ascii_uppercase(), rest)
             }
-            // The endpoint describes no commands. Each form gets an empty reply of the right type.
-            (LocalCommand::Command, [subcommand, ..])
-                if subcommand.eq_ignore_ascii_case(b"COUNT") =>
-            {
-                b":0\r\n".to_vec()
-            }
-            (LocalCommand::Command, [subcommand, ..])
-                if subcommand.eq_ignore_ascii_case(b"DOCS") =>
-            {
-                self.protocol.map(0).into()
-            }
-            (LocalCommand::Command, _) => b"*0\r\n".to_vec(),
             (LocalCommand::Quit, _) => {
                 self.must_close = true;
                 ok()

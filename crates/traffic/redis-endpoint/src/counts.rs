@@ -24,6 +24,8 @@ pub struct RedisEndpointStats {
     pub repeated: u64,
     /// Commands answered from the stale cache because no server was available.
     pub stale: u64,
+    /// Subscribers that were disconnected because they may have missed messages.
+    pub subscription_gaps: u64,
 }
 
 /// The running counters. They belong to one thread.
@@ -34,6 +36,7 @@ pub(crate) struct CommandCounters {
     pub(crate) unknown: Cell<u64>,
     pub(crate) repeated: Cell<u64>,
     pub(crate) stale: Cell<u64>,
+    pub(crate) subscription_gaps: Cell<u64>,
 }
 
 pub(crate) fn add(count: &Cell<u64>, more: usize) {

@@ -16,6 +16,7 @@ use crate::server_connection::ServerConnection;
 use crate::server_connections::ServerConnections;
 use crate::subscriber::Subscriber;
 use crate::transaction::Transaction;
+use crate::watch::Watch;
 use bytes::Bytes;
 use std::rc::Rc;
 use std::time::Instant;
@@ -28,7 +29,7 @@ pub(crate) struct Dispatcher {
     pub(crate) server: Rc<ServerConnection>,
     /// Closes `server`, if this client has it alone. `WATCH` and blocking commands need that.
     dedicated: Option<DropGuard>,
-    watch: Watch,
+    watch: Option<Watch>,
     pub(crate) outbox: Rc<Outbox>,
     pub(crate) session: ClientSession,
     transaction: Option<Transaction>,
@@ -41,16 +42,6 @@ pub(crate) struct Dispatcher {
     losses_at_unkept_script: Option<u64>,
 }
 
-/// Whether keys are watched.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Watch {
-    None,
-    /// They are, as long as the connection's number of disconnects stays the same.
-    Since(u64),
-    /// The connection was replaced, so the next transaction must fail.
-    Lost,
-}
-
 impl Dispatcher {
     pub(crate) fn new(servers: Rc<ServerConnections>, outbox: Rc<Outbox>, id: u64) -> Self {
         let server = servers.of(0, Protocol::Resp2);
@@ -59,7 +50,7 @@ impl Dispatcher {
             servers,
             server,
             dedicated: None,
-            watch: Watch::None,
+            watch: None,
             outbox,
             session,
             transaction: None,
@@ -260,7 +251,6 @@ impl Dispatcher {
                     &self.outbox,
                 ));
             }
-            // If no server answers, this request reports zero subscribers instead of an error.
             (Publish, None) => {
                 self.server
                     .submit(Request::publish(message, received_at, &self.outbox));
@@ -313,8 +303,6 @@ impl Dispatcher {
         let before = (self.session.database, self.session.protocol);
         let answer = self.session.answer(command, CommandArguments::of(message));
         self.answer(&answer);
-        self.outbox
-            .set_closes_on_failure(self.session.closes_on_failure);
 
         let database = self.session.database;
         let protocol = self.session.protocol;
@@ -322,7 +310,7 @@ impl Dispatcher {
         if is_reset {
             self.transaction = None;
             self.subscriber = None;
-            self.watch = Watch::None;
+            self.watch = None;
         }
 
         if is_reset || (database, protocol) != before {
@@ -333,10 +321,17 @@ impl Dispatcher {
             }
 
             // The watch belonged to the former connection.
-            if self.watch != Watch::None {
-                self.watch = Watch::Lost;
+            if let Some(watch) = &self.watch {
+                watch.forget();
             }
         }
+        self.choose_kind_of_failure();
+    }
+
+    /// During a watch, every client gets errors. redis-py would report a close as a conflict.
+    fn choose_kind_of_failure(&self) {
+        let closes = self.session.closes_on_failure && self.watch.is_none();
+        self.outbox.set_closes_on_failure(closes);
     }
 
     /// Handles a command that controls a transaction. The server sees no transaction before `EXEC`.
@@ -372,6 +367,7 @@ impl Dispatcher {
             (TransactionCommand::Watch, None) => self.watch(message, received_at),
             (TransactionCommand::Exec, Some(_)) => self.exec(received_at),
         }
+        self.choose_kind_of_failure();
     }
 
     /// Gives this client a server connection of its own.
@@ -389,15 +385,12 @@ impl Dispatcher {
 
     fn watch(&mut self, message: Bytes, received_at: Instant) {
         self.dedicate();
-        if self.watch == Watch::None {
-            self.watch = Watch::Since(self.server.disconnects());
-        }
+        let watch = self.watch.get_or_insert_default().clone();
         self.server
-            .submit(Request::new(message, 1, false, received_at, &self.outbox));
+            .submit(Request::watch(message, watch, received_at, &self.outbox));
     }
 
     fn exec(&mut self, received_at: Instant) {
-        let protocol = self.session.protocol;
         let Some((block, hidden)) = self.transaction.take().and_then(Transaction::finish) else {
             return self.discard(
                 b"-EXECABORT Transaction discarded because of previous errors.\r\n",
@@ -405,19 +398,10 @@ impl Dispatcher {
             );
         };
 
-        let watch = match self.watch {
-            Watch::None => None,
-            Watch::Since(disconnects) if disconnects == self.server.disconnects() => Some(protocol),
-            // A key may have changed unnoticed. Clients retry after a conflict.
-            Watch::Since(_) | Watch::Lost => {
-                return self.discard(protocol.null_array(), received_at);
-            }
-        };
-        self.watch = Watch::None;
         self.server.submit(Request::transaction(
             block,
             hidden,
-            watch,
+            self.watch.take(),
             received_at,
             &self.outbox,
         ));
@@ -428,12 +412,8 @@ impl Dispatcher {
         self.transaction = None;
 
         // Only the client's own connection can still have the watch.
-        let watch = std::mem::replace(&mut self.watch, Watch::None);
-        if watch != Watch::None && self.dedicated.is_some() {
-            self.server.submit(Request::without_reply(
-                Bytes::from_static(b"*1\r\n$7\r\nUNWATCH\r\n"),
-                received_at,
-            ));
+        if self.watch.take().is_some() && self.dedicated.is_some() {
+            self.server.submit(Request::unwatch(received_at));
         }
         self.answer(reply);
     }

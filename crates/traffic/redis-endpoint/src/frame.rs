@@ -32,15 +32,6 @@ impl Protocol {
         }
     }
 
-    /// A missing array.
-    pub(crate) const fn null_array(self) -> &'static [u8] {
-        if matches!(self, Self::Resp2) {
-            b"*-1\r\n"
-        } else {
-            b"_\r\n"
-        }
-    }
-
     /// First byte of a published message or a subscription's confirmation.
     pub(crate) const fn push(self) -> u8 {
         if matches!(self, Self::Resp2) {

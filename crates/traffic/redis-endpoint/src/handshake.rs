@@ -1,7 +1,7 @@
 //! The handshake at the start of every server connection.
 
 use crate::frame::{Protocol, Scanner, command};
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason};
 
@@ -33,9 +33,6 @@ pub(crate) struct HandshakeOptions<'a> {
     pub(crate) database: u8,
     pub(crate) protocol: Protocol,
     pub(crate) must_be_primary: bool,
-    /// The Lua scripts that clients have sent earlier. Redis does not replicate them, but clients
-    /// go on calling them by digest after a change of server.
-    pub(crate) scripts: &'a [Bytes],
     /// A former connection that the server must close, with the commands that it has not executed.
     pub(crate) kill: Option<&'a ClientIdentity>,
 }
@@ -61,7 +58,6 @@ pub(crate) async fn handshake(
         database,
         protocol,
         must_be_primary,
-        scripts,
         kill,
     } = options;
     let (username, password) = server.read_credentials().await?;
@@ -96,9 +92,6 @@ pub(crate) async fn handshake(
         ]);
     }
     commands.push(vec![if must_be_primary { b"ROLE" } else { b"PING" }]);
-    for script in scripts {
-        commands.push(vec![b"SCRIPT", b"LOAD", script]);
-    }
 
     // The commands are pipelined, so that the handshake takes one round trip.
     let text: Vec<u8> = commands
@@ -148,9 +141,8 @@ fn check_reply(command_name: &[u8], answer: &[u8]) -> Result<(), StoreDownReason
             (b"AUTH", _) | (_, b"NOAUTH" | b"WRONGPASS") => Err(StoreDownReason::Authentication),
             (_, b"LOADING") => Err(StoreDownReason::Loading),
             (_, b"BUSY") => Err(StoreDownReason::ResponseTimeout),
-            // `CLIENT` fails on old servers, and for users without the permission. The client that
-            // sent an invalid script has got the same error.
-            (b"CLIENT" | b"SCRIPT", _) => Ok(()),
+            // `CLIENT` fails on old servers, and for users without the permission.
+            (b"CLIENT", _) => Ok(()),
             _ => Err(StoreDownReason::Refusing),
         };
     }

@@ -24,6 +24,7 @@ mod stale_cache;
 mod subscriber;
 mod subscriptions;
 mod transaction;
+mod watch;
 
 pub use counts::RedisEndpointStats;
 pub use listener::RedisEndpointListener;
@@ -39,7 +40,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::watch;
+use tokio::sync::watch::Receiver;
+use tokio::time::Instant;
 use twinsite_model::ClusterName;
 use twinsite_rooms::room_store_key;
 
@@ -47,6 +49,8 @@ use twinsite_rooms::room_store_key;
 const CLIENTS_MAX: u32 = 10_000;
 /// Polling interval while outstanding replies delay a change of primary.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Time for which open watches may delay a change of primary.
+const WATCH_WAIT: Duration = Duration::from_secs(1);
 
 /// A single-threaded endpoint, which must live in a [`tokio::runtime::LocalRuntime`]. Clones share
 /// it.
@@ -58,7 +62,7 @@ impl RedisEndpoint {
     /// Clients cannot flush the room store of `cluster`.
     pub fn start(
         cluster: &ClusterName,
-        route: watch::Receiver<Route>,
+        route: Receiver<Route>,
         options: RedisEndpointOptions,
     ) -> Self {
         let servers = ServerConnections {
@@ -69,6 +73,8 @@ impl RedisEndpoint {
             caches: RefCell::default(),
             counters: Rc::default(),
             scripts: Rc::default(),
+            watch_gate: Rc::default(),
+            replication_check: subscriber::ReplicationCheck::default(),
             classifier: ServerClassifier::new(room_store_key(cluster)),
             clients: Cell::new(0),
             next_id: Cell::new(1),
@@ -95,6 +101,23 @@ impl RedisEndpoint {
                 (Some(cache), Some(lifetime)) => cache.set_lifetime(lifetime),
                 (cache, _) => *cache = serve_stale.map(StaleCache::new),
             }
+        }
+    }
+
+    /// Lets the open watches finish, for at most a second. New watches wait meanwhile, and all
+    /// other commands go on. Revoke the route immediately afterwards, without an `await`.
+    pub async fn finish_watches(&self) {
+        let _closed = self.0.watch_gate.close();
+        let has_server = || matches!(*self.0.route.borrow(), Route::To { .. });
+        let has_open_watch = || {
+            let connections = self.0.all.borrow();
+            let mut connections = connections.iter().filter_map(Weak::upgrade);
+            connections.any(|connection| connection.has_open_watch())
+        };
+
+        let deadline = Instant::now() + WATCH_WAIT;
+        while has_server() && has_open_watch() && Instant::now() < deadline {
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 
@@ -127,6 +150,7 @@ impl RedisEndpoint {
             unknown: counters.unknown.get(),
             repeated: counters.repeated.get(),
             stale: counters.stale.get(),
+            subscription_gaps: counters.subscription_gaps.get(),
             ..RedisEndpointStats::default()
         };
         for connection in self.0.all.borrow().iter().filter_map(Weak::upgrade) {

@@ -2,13 +2,18 @@
 
 use crate::blocking::{BlockingCommand, BlockingSyntax};
 use crate::commands::only_reads;
-use crate::frame::{CommandArguments, Protocol, Scanner};
+use crate::frame::{CommandArguments, Scanner};
 use crate::outbox::{Flush, Outbox};
 use crate::refusals::is_temporary_refusal;
+use crate::watch::{Watch, WatchStep};
 use bytes::{Buf, Bytes, BytesMut};
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::time::Instant;
+
+/// The reply to a command that was sent, and must not be repeated.
+pub(crate) const UNKNOWN_OUTCOME: &[u8] =
+    b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this was done\r\n";
 
 /// Receives the reply to a query of the endpoint.
 pub(crate) type QueryReply = Rc<OnceCell<Vec<u8>>>;
@@ -33,20 +38,21 @@ pub(crate) struct Request {
 /// Requests that need special handling.
 enum RequestKind {
     Plain,
-    /// A published message. If it cannot be delivered, the reply is that no subscriber received it.
-    /// Socket.IO's adapter ignores the reply, so an error would end its process.
+    /// A published message.
     Publish,
     /// A command that may wait at the server.
     Blocking(Box<BlockingCommand>),
     /// A query of the endpoint. The client gets an empty reply, which wakes the client's task.
     Query(QueryReply),
+    Watch(Watch),
+    /// The endpoint's own `UNWATCH`.
+    Unwatch,
     /// A block from `MULTI` to `EXEC`. The client gets only the last reply.
     Transaction {
         /// Number of earlier replies, and how many of them have arrived.
         hidden: u32,
         skipped: u32,
-        /// The client's protocol if keys are watched. A lost connection then counts as a conflict.
-        watch: Option<Protocol>,
+        watch: Option<Watch>,
     },
 }
 
@@ -86,15 +92,15 @@ impl Request {
         }
     }
 
-    /// Creates a blocking request. After a lost connection it continues, unless its effect is
-    /// unknown.
+    /// Creates a blocking request. After a lost connection only `XREAD` continues, because the
+    /// lost reply of any other may have carried an element.
     pub(crate) fn blocking(
         message: Bytes,
         syntax: BlockingSyntax,
         received_at: Instant,
         outbox: &Rc<Outbox>,
     ) -> Self {
-        let once = syntax == BlockingSyntax::Unknown;
+        let once = !only_reads(CommandArguments::of(&message));
         Self {
             kind: RequestKind::Blocking(Box::new(BlockingCommand::new(&message, syntax))),
             ..Self::new(message, 1, once, received_at, outbox)
@@ -116,7 +122,7 @@ impl Request {
     pub(crate) fn transaction(
         block: Bytes,
         hidden: u32,
-        watch: Option<Protocol>,
+        watch: Option<Watch>,
         received_at: Instant,
         outbox: &Rc<Outbox>,
     ) -> Self {
@@ -127,6 +133,27 @@ impl Request {
                 watch,
             },
             ..Self::new(block, 1, true, received_at, outbox)
+        }
+    }
+
+    pub(crate) fn watch(
+        message: Bytes,
+        watch: Watch,
+        received_at: Instant,
+        outbox: &Rc<Outbox>,
+    ) -> Self {
+        Self {
+            kind: RequestKind::Watch(watch),
+            ..Self::new(message, 1, false, received_at, outbox)
+        }
+    }
+
+    /// Creates an `UNWATCH` of the endpoint itself.
+    pub(crate) fn unwatch(received_at: Instant) -> Self {
+        let message = Bytes::from_static(b"*1\r\n$7\r\nUNWATCH\r\n");
+        Self {
+            kind: RequestKind::Unwatch,
+            ..Self::without_reply(message, received_at)
         }
     }
 
@@ -160,10 +187,12 @@ impl Request {
         matches!(self.kind, RequestKind::Publish)
     }
 
-    /// Returns the reply for a conflict, if this is a transaction that watches keys.
-    pub(crate) fn conflict_reply(&self) -> Option<&'static [u8]> {
-        match self.kind {
-            RequestKind::Transaction { watch, .. } => watch.map(Protocol::null_array),
+    #[inline]
+    pub(crate) const fn watch_step(&self) -> Option<WatchStep<'_>> {
+        match &self.kind {
+            RequestKind::Watch(watch) => Some(WatchStep::Extend(watch)),
+            RequestKind::Transaction { watch, .. } => Some(WatchStep::Execute(watch.as_ref())),
+            RequestKind::Unwatch => Some(WatchStep::End),
             _ => None,
         }
     }
@@ -248,14 +277,38 @@ impl Request {
 
     /// Ends a request that no server has answered.
     pub(crate) fn fail(self, error: &[u8]) {
-        if self.is_publish() {
+        if self.is_publish() && is_for_socket_io(&self.message) {
             return self.answer(b":0\r\n");
         }
 
-        match self.client() {
-            Some(outbox) if outbox.closes_on_failure() => outbox.abort(),
-            _ => self.answer(error),
+        match self.client_that_needs_a_close() {
+            Some(outbox) => outbox.abort(),
+            None => self.answer(error),
         }
+    }
+
+    /// Returns the client, if a failure must close its connection. redis-py would report a close
+    /// during a watch as a conflict.
+    fn client_that_needs_a_close(&self) -> Option<&Rc<Outbox>> {
+        let is_watched = matches!(self.watch_step(), Some(WatchStep::Execute(Some(_))));
+        self.client()
+            .filter(|outbox| outbox.closes_on_failure() && !is_watched)
+    }
+
+    /// Returns the replies to repeated commands, with an error for each write that reports no
+    /// change. Its first run may have made that change.
+    #[cold]
+    fn without_false_counts(&self, answers: &[u8]) -> Vec<u8> {
+        let mut checked = Vec::new();
+        let replies = Scanner::of_answers().messages(answers);
+        for (reply, command) in replies.zip(self.unanswered_commands()) {
+            let may_be_false = reply == b":0\r\n" && !only_reads(command);
+            if may_be_false && let Some(outbox) = self.client_that_needs_a_close() {
+                outbox.abort();
+            }
+            checked.extend_from_slice(if may_be_false { UNKNOWN_OUTCOME } else { reply });
+        }
+        checked
     }
 
     /// Answers a single sent command in place of the server, whose reply is then discarded.
@@ -267,10 +320,19 @@ impl Request {
 
     /// Delivers the replies to the next commands.
     #[inline]
-    pub(crate) fn answer_some(&mut self, mut answers: &[u8], commands: usize, flush: Flush) {
-        if let RequestKind::Query(reply) = &self.kind {
-            reply.get_or_init(|| answers.to_vec());
-            answers = b"";
+    pub(crate) fn answer_some(&mut self, answers: &[u8], commands: usize, flush: Flush) {
+        let checked = self
+            .may_have_run
+            .then(|| self.without_false_counts(answers));
+        let mut answers = checked.as_deref().unwrap_or(answers);
+
+        match &self.kind {
+            RequestKind::Query(reply) => {
+                reply.get_or_init(|| answers.to_vec());
+                answers = b"";
+            }
+            RequestKind::Watch(watch) => watch.confirm(),
+            _ => {}
         }
 
         self.commands -= commands;
@@ -312,4 +374,11 @@ impl Request {
         }
         self
     }
+}
+
+/// Whether a `PUBLISH` has a channel of Socket.IO's adapter, such as `socket.io#/chat#`. The adapter
+/// never reads the reply, and an error would end its process.
+fn is_for_socket_io(message: &[u8]) -> bool {
+    let channel = CommandArguments::of(message).nth(1).unwrap_or_default();
+    channel.ends_with(b"#") && channel.windows(2).any(|pair| pair == b"#/")
 }

@@ -36,6 +36,14 @@ pub struct Permit {
     pub until: BootTime,
 }
 
+impl Permit {
+    /// Whether this permit is for the very next appointment after `former`.
+    fn follows(self, former: Self) -> bool {
+        let last = former.token;
+        self.token == PrimaryToken::new(last.generation.0, last.epoch.0 + 1)
+    }
+}
+
 impl Route {
     /// Whether both routes can share a connection, because they differ at most in the permit's
     /// expiry.
@@ -86,6 +94,12 @@ impl Route {
         matches!(self, Self::To { server, under } if under.is_some() || server.must_be_primary)
     }
 
+    /// Whether another primary may have been in use between `former` and this route.
+    pub(crate) fn has_primary_since(&self, former: &Self) -> bool {
+        let permits = self.permit().zip(former.permit());
+        permits.is_some_and(|(now, before)| now.token != before.token && !now.follows(before))
+    }
+
     /// Whether the cluster has appointed the server of `former` again, with no primary in between.
     fn reappoints(&self, former: &Self) -> bool {
         let (
@@ -102,9 +116,7 @@ impl Route {
             return false;
         };
 
-        let last = former_permit.token;
-        let is_next = permit.token == PrimaryToken::new(last.generation.0, last.epoch.0 + 1);
-        is_next && server.to_string() == former_server.to_string()
+        permit.follows(*former_permit) && server.to_string() == former_server.to_string()
     }
 }
 

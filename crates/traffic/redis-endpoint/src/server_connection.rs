@@ -13,10 +13,11 @@ use crate::frame::Protocol;
 use crate::handshake::{ClientIdentity, Greeting, HandshakeOptions, handshake};
 use crate::options::RedisEndpointOptions;
 use crate::refusals::RefusalHistory;
-use crate::request::Request;
+use crate::request::{Request, UNKNOWN_OUTCOME};
 use crate::route::Route;
 use crate::scripts::Scripts;
 use crate::stale_cache::StaleCache;
+use crate::watch::WatchGate;
 use exchange::Exchange;
 use queue::Queue;
 use std::cell::{Cell, RefCell};
@@ -33,9 +34,6 @@ pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without a server before stale replies are served. A planned change of primary takes less.
 const STALE_AFTER: Duration = Duration::from_secs(2);
-/// The reply to a command that was sent, and must not be repeated.
-const UNKNOWN_OUTCOME: &[u8] =
-    b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this was done\r\n";
 
 /// The stale cache of one database, if stale replies are enabled. All its connections share it.
 pub(crate) type SharedCache = Rc<RefCell<Option<StaleCache>>>;
@@ -87,6 +85,7 @@ pub(crate) struct ServerConnection {
     counters: Rc<CommandCounters>,
     /// The clients' Lua scripts, and whether the server has them. All connections share them.
     scripts: Rc<Scripts>,
+    watch_gate: Rc<WatchGate>,
     cache: SharedCache,
     /// Number of lost connections and failed attempts.
     disconnects: Cell<u64>,
@@ -102,7 +101,7 @@ impl ServerConnection {
         cache: SharedCache,
         stop: &CancellationToken,
         options: RedisEndpointOptions,
-        (counters, scripts): (&Rc<CommandCounters>, &Rc<Scripts>),
+        (counters, scripts, watch_gate): (&Rc<CommandCounters>, &Rc<Scripts>, &Rc<WatchGate>),
         route: watch::Receiver<Route>,
     ) -> Rc<Self> {
         let connection = Rc::new(Self {
@@ -118,6 +117,7 @@ impl ServerConnection {
             refusals: RefCell::default(),
             counters: Rc::clone(counters),
             scripts: Rc::clone(scripts),
+            watch_gate: Rc::clone(watch_gate),
             cache,
             disconnects: Cell::new(0),
         });
@@ -160,8 +160,9 @@ impl ServerConnection {
         !queue.is_awaiting() || queue.is_blocked()
     }
 
-    pub(crate) fn disconnects(&self) -> u64 {
-        self.disconnects.get()
+    /// Whether a client has begun a watch that it could still finish at this server.
+    pub(crate) fn has_open_watch(&self) -> bool {
+        self.queue.borrow().has_watch() && !self.is_unavailable()
     }
 
     /// Adds this connection's gauges to `counts`.
@@ -285,10 +286,15 @@ impl ServerConnection {
                 continue;
             };
 
-            let lost = match self
-                .reconnect(server, to.needs_primary(), &mut abandoned)
-                .await
-            {
+            let prepared = async {
+                let connected = self.reconnect(server, to.needs_primary(), &mut abandoned);
+                let (mut stream, identity) = connected.await.map_err(ServerDisconnect::Failed)?;
+                self.provide_scripts(&mut stream, &to, route.clone())
+                    .await?;
+                Ok((stream, identity))
+            };
+
+            let lost = match prepared.await {
                 Ok((mut stream, identity)) => {
                     if let Some((since, _)) = self.outage.take() {
                         let after = since.elapsed();
@@ -313,7 +319,7 @@ impl ServerConnection {
                     }
                     lost
                 }
-                Err(why) => ServerDisconnect::Failed(why),
+                Err(why) => why,
             };
 
             self.handle_disconnect(&lost);
@@ -381,30 +387,38 @@ impl ServerConnection {
     ) -> Result<(RedisStream, Greeting), StoreDownReason> {
         let mut stream = server.connect().await?;
 
-        // The handshake loads the clients' Lua scripts, because Redis does not replicate them.
-        // After any disconnect, the server may be a new one. So only this connection's first
-        // attempt can rely on another connection having loaded them.
-        let has_scripts = self.scripts.are_loaded.get() && self.disconnects.get() == 0;
-        let scripts = if has_scripts {
-            Vec::new()
-        } else {
-            self.scripts.all()
-        };
-
         let options = HandshakeOptions {
             database: self.database,
             protocol: self.protocol,
             must_be_primary,
-            scripts: &scripts,
             kill,
         };
         let handshake = handshake(&mut stream, server, options);
         let greeting = timeout(self.options.get().response_timeout, handshake)
             .await
             .map_err(|_| StoreDownReason::ResponseTimeout)??;
-
-        self.scripts.are_loaded.set(true);
         Ok((stream, greeting))
+    }
+
+    /// Returns when the server has the clients' Lua scripts. A change of the route ends the wait.
+    async fn provide_scripts(
+        &self,
+        stream: &mut RedisStream,
+        to: &Route,
+        mut route: watch::Receiver<Route>,
+    ) -> Result<(), ServerDisconnect> {
+        // After any disconnect, the server may be a new one. So only this connection's first
+        // attempt can rely on another connection having found them.
+        if self.scripts.are_loaded.get() && self.disconnects.get() == 0 {
+            return Ok(());
+        }
+
+        tokio::select! {
+            provided = self.scripts.provide(stream) => provided.map_err(ServerDisconnect::Failed)?,
+            () = route_changed(&mut route, to) => return Err(ServerDisconnect::RouteChanged),
+        }
+        self.scripts.are_loaded.set(true);
+        Ok(())
     }
 
     /// Records the outage, and requeues the sent commands. Those that must not be repeated fail.

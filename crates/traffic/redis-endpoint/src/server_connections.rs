@@ -8,6 +8,8 @@ use crate::route::Route;
 use crate::scripts::Scripts;
 use crate::server_connection::{ServerConnection, SharedCache};
 use crate::stale_cache::StaleCache;
+use crate::subscriber::ReplicationCheck;
+use crate::watch::WatchGate;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
@@ -24,6 +26,8 @@ pub(crate) struct ServerConnections {
     pub(crate) caches: RefCell<BTreeMap<u8, SharedCache>>,
     pub(crate) counters: Rc<CommandCounters>,
     pub(crate) scripts: Rc<Scripts>,
+    pub(crate) watch_gate: Rc<WatchGate>,
+    pub(crate) replication_check: ReplicationCheck,
     pub(crate) classifier: ServerClassifier,
     pub(crate) clients: Cell<u32>,
     pub(crate) next_id: Cell<u64>,
@@ -62,7 +66,7 @@ impl ServerConnections {
             cache,
             stop,
             options,
-            (&self.counters, &self.scripts),
+            (&self.counters, &self.scripts, &self.watch_gate),
             self.route.clone(),
         );
         let mut all = self.all.borrow_mut();

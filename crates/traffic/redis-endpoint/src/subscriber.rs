@@ -1,44 +1,46 @@
-//! The server connection of one subscribing client. It restores the subscriptions on every new
-//! server, and relays messages.
+//! The subscriptions of one client, which has a server connection of its own for them.
 //!
-//! The connection always uses protocol version 2, and needs no permit. A former primary that has
-//! become a replica still relays messages, so it stays in use until the next server has the
-//! subscriptions.
+//! A *gap* is a time in which a confirmed subscription may have missed messages. The client's
+//! connection is then closed, as at a single Redis, because nothing else tells it of the loss. A
+//! silent server causes no gap, because TCP delivers the messages later. A planned change of the
+//! primary causes none either: see [`hand_over`].
 //!
 //! The endpoint builds the client's confirmations of subscriptions itself, and drops those of the
 //! server. A confirmation waits at its place in the client's outbox, until a `PING` sent after the
 //! subscription is answered.
 
-mod overlap;
+mod hand_over;
+mod link;
 
-use crate::frame::{CommandArguments, Protocol, Scanner, command};
-use crate::handshake::{HandshakeOptions, handshake};
-use crate::outbox::{ANSWER_BYTES_MAX, Flush, Outbox};
+pub(crate) use hand_over::ReplicationCheck;
+pub(crate) use link::parse;
+
+use crate::counts::add;
+use crate::frame::{CommandArguments, Protocol, command};
+use crate::outbox::{Flush, Outbox};
 use crate::refusals::is_temporary_refusal;
 use crate::route::Route;
 use crate::server_connection::{PAUSE_MAX, PAUSE_MIN};
 use crate::server_connections::ServerConnections;
 use crate::subscriptions::{ChannelKind, Subscriptions};
-use bytes::{Buf, BytesMut};
-use overlap::Overlap;
+use hand_over::MARKER_PREFIX;
+use link::{Link, ServerReply};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use twinsite_rooms::{RedisStream, StoreDownReason};
+use twinsite_rooms::{DEAD_PEER_TIMEOUT, RedisServer, StoreDownReason};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Silence after which the server is pinged.
-const PING_AFTER: Duration = Duration::from_secs(1);
 /// Unread bytes and undelivered messages at which the server's messages are left unread. Redis then
 /// applies its own limit.
 const BACKLOG_BYTES_MAX: usize = 8 * 1024 * 1024;
 const BACKLOG_MESSAGES_MAX: u64 = 20_000;
-const READ_BYTES: usize = 16 * 1024;
+const NOT_CONTINUOUS: &str = "the next primary is no exact continuation of the former one";
 
 /// A client's subscriptions and their connection, which closes on drop.
 pub(crate) struct Subscriber {
@@ -53,20 +55,50 @@ struct SubscriberState {
     subscriptions: RefCell<Subscriptions>,
     /// Confirmations that wait for the server, oldest first.
     pending: RefCell<VecDeque<PendingConfirmation>>,
-    /// Commands to send; `None` without a connection.
-    outgoing: RefCell<Option<Vec<u8>>>,
+    /// Whether the client relies on a confirmed subscription.
+    is_listening: Cell<bool>,
+    /// Commands for the server.
+    outgoing: RefCell<Vec<u8>>,
     has_outgoing: Notify,
-    overlap: Overlap,
 }
 
 struct PendingConfirmation {
     /// Its place in the outbox.
     number: u64,
+    /// The client's command.
+    message: Vec<u8>,
     reply: Vec<u8>,
     kind: ChannelKind,
     /// The names that were new.
     added: Vec<Box<[u8]>>,
     since: Instant,
+}
+
+/// A connection, with the latest route to its server.
+struct Connected {
+    link: Link,
+    server: Arc<RedisServer>,
+    to: Route,
+}
+
+/// The reply at which the reading of a server ends.
+#[derive(Clone, Copy)]
+enum Until<'a> {
+    Failure,
+    /// The confirmation of this channel.
+    Subscribed(&'a [u8]),
+    /// A message for the subscription of this channel.
+    Message(&'a [u8]),
+}
+
+impl Until<'_> {
+    fn is_reached_by(self, reply: &ServerReply<'_>) -> bool {
+        match (self, reply) {
+            (Self::Subscribed(wanted), ServerReply::Subscribed(name))
+            | (Self::Message(wanted), ServerReply::Message { name, .. }) => wanted == *name,
+            _ => false,
+        }
+    }
 }
 
 impl Subscriber {
@@ -81,14 +113,14 @@ impl Subscriber {
             protocol: Cell::new(protocol),
             subscriptions: RefCell::default(),
             pending: RefCell::default(),
+            is_listening: Cell::new(false),
             outgoing: RefCell::default(),
             has_outgoing: Notify::new(),
-            overlap: Overlap::default(),
         });
 
         let running = Rc::clone(&state);
         let task = tokio::task::spawn_local(async move {
-            tokio::join!(running.stay_connected(), running.confirm_overdue());
+            tokio::join!(running.stay_connected(), running.release_held_replies());
         });
         Self {
             state,
@@ -112,8 +144,8 @@ impl Subscriber {
     /// Handles a subscribe command. It is confirmed once the server has it, so that no later
     /// message is missed.
     ///
-    /// If no server answers within the command timeout, `confirm_overdue` confirms it anyway. The
-    /// confirmations of all its names share one place.
+    /// The confirmations of all its names share one place. They have no timeout, because an error
+    /// would end Socket.IO's adapter.
     pub(crate) fn subscribe(&self, kind: ChannelKind, message: &[u8]) {
         let state = &self.state;
         let names = CommandArguments::of(message).skip(1).collect::<Vec<_>>();
@@ -147,13 +179,13 @@ impl Subscriber {
 
         state.pending.borrow_mut().push_back(PendingConfirmation {
             number,
+            message: message.to_vec(),
             reply,
             kind,
             added,
             since: Instant::now(),
         });
         state.send(message);
-        state.overlap.mirror(message);
 
         // Replies come in order, so this ping's reply proves that the server has the subscription.
         state.send(&ping(number + 1));
@@ -171,7 +203,9 @@ impl Subscriber {
             .outbox
             .answer(state.outbox.reserve_places(1), &reply, 1, Flush::Now);
         state.send(message);
-        state.overlap.mirror(message);
+        if !self.is_subscribed() {
+            state.is_listening.set(false);
+        }
     }
 }
 
@@ -181,88 +215,55 @@ fn ping(number: u64) -> Vec<u8> {
 }
 
 impl SubscriberState {
-    /// Queues commands for `relay` to write. Without a connection they are dropped, because the
-    /// next connection restores all subscriptions.
+    /// Queues commands for `relay` to write.
     fn send(&self, commands: &[u8]) {
-        if let Some(outgoing) = &mut *self.outgoing.borrow_mut() {
-            outgoing.extend_from_slice(commands);
-            self.has_outgoing.notify_one();
-        }
+        self.outgoing.borrow_mut().extend_from_slice(commands);
+        self.has_outgoing.notify_one();
     }
 
-    fn confirm_while(&self, is_ready: impl Fn(&PendingConfirmation) -> bool) {
-        while let Some(ready) = self
-            .pending
-            .borrow_mut()
-            .pop_front_if(|pending| is_ready(pending))
-        {
-            self.outbox
-                .answer(ready.number, &ready.reply, 1, Flush::Now);
-        }
-    }
-
-    /// Confirms subscriptions that no server has received in time. An error could end the client,
-    /// and the next server gets them.
-    async fn confirm_overdue(&self) {
+    /// Closes the connection if an overdue confirmation holds back the replies to other commands.
+    async fn release_held_replies(&self) {
         loop {
             sleep(POLL_INTERVAL).await;
-            self.confirm_while(|pending| {
-                pending.since.elapsed() >= self.servers.options.get().timeout
-            });
+
+            let pending = self.pending.borrow();
+            let limit = self.servers.options.get().timeout;
+            let is_overdue = pending.front().is_some_and(|it| it.since.elapsed() > limit);
+            if is_overdue && self.outbox.unanswered_commands() > pending.len() as u64 {
+                return self.outbox.abort();
+            }
         }
     }
 
-    /// Relays from one server until its connection fails, or the route's next server is connected.
+    /// Relays messages until a gap, and then closes the client's connection.
     async fn stay_connected(&self) {
-        let mut next = None;
         loop {
-            let (stream, server) = match next.take() {
-                Some(connected) => connected,
-                None => self.connect(None).await,
-            };
+            let connected = self.connect().await;
+            self.repeat_pending_commands();
+            let why = self.follow_primary(connected).await;
 
-            let connected_at = Instant::now();
-            tokio::select! {
-                why = self.relay(stream) => {
-                    tracing::info!(%server, %why, "subscriptions lost their connection");
-                }
-                connected = self.prepare_successor(&server) => next = connected,
+            if self.is_listening.get() {
+                tracing::warn!(why, "subscriber disconnected, because it may miss messages");
+                add(&self.servers.counters.subscription_gaps, 1);
+                return self.outbox.abort();
             }
-            self.outgoing.take();
-            self.overlap.end();
 
             // A server that closes each connection at once must not cause a busy loop.
-            if next.is_none() && connected_at.elapsed() < PAUSE_MAX {
-                sleep(PAUSE_MAX).await;
-            }
+            sleep(PAUSE_MAX).await;
         }
     }
 
-    /// Waits for a server other than `current`, and gives it the subscriptions.
-    async fn prepare_successor(&self, current: &str) -> Option<(RedisStream, String)> {
-        let (mut stream, server) = self.connect(Some(current)).await;
-        let subscriptions = self.subscriptions.borrow().restore();
-        self.overlap.run(&mut stream, subscriptions).await.ok()?;
-        Some((stream, server))
-    }
-
-    /// Connects as soon as the route names a server other than `current`. Returns the connection
-    /// and the server's address.
-    async fn connect(&self, current: Option<&str>) -> (RedisStream, String) {
+    /// Connects as soon as the route names a server that responds. It needs no permit, because it
+    /// changes no data.
+    async fn connect(&self) -> Connected {
         let mut route = self.servers.route.clone();
         let mut pause = PAUSE_MIN;
         loop {
             let to = route.borrow_and_update().clone();
             let mut retry = Duration::MAX;
-            if let Route::To { server, .. } = to
-                && current != Some(&server.to_string())
-            {
-                if let Ok(mut stream) = server.connect().await {
-                    let handshake = handshake(&mut stream, &server, HandshakeOptions::default());
-                    let response_timeout = self.servers.options.get().response_timeout;
-                    if let Ok(Ok(_)) = timeout(response_timeout, handshake).await {
-                        return (stream, server.to_string());
-                    }
+            if let Route::To { server, .. } = to.clone() {
+                if let Ok(link) = Link::open(&server, self.response_timeout()).await {
+                    return Connected { link, server, to };
                 }
                 retry = pause;
                 pause = (2 * pause).min(PAUSE_MAX);
@@ -275,142 +276,157 @@ impl SubscriberState {
         }
     }
 
-    /// Restores the subscriptions, and relays messages until the connection fails.
-    ///
-    /// Also writes the commands that `send` queues, and pings a silent server. The caller logs the
-    /// returned reason, and reconnects.
-    async fn relay(&self, mut stream: RedisStream) -> StoreDownReason {
-        self.queue_restoring_commands();
+    fn response_timeout(&self) -> Duration {
+        self.servers.options.get().response_timeout
+    }
 
-        let mut input = BytesMut::new();
-        let mut scanner = Scanner::of_answers();
-        let mut ticks = interval(POLL_INTERVAL);
-        let mut last_read = Instant::now();
+    /// Queues the first commands of a new connection. No subscription is confirmed at this time.
+    fn repeat_pending_commands(&self) {
+        self.outgoing.take();
+        let subscriptions = self.subscriptions.borrow();
+        for pending in &*self.pending.borrow() {
+            self.send(&pending.message);
+            self.send(&ping(pending.number + 1));
 
-        // The first pong sets this flag. An error before it concerns the restoring commands, and
-        // must not be taken for the rejection of a pending subscription.
-        let mut is_restored = false;
-
-        loop {
-            let command_timeout = self.servers.options.get().timeout;
-            let commands = self.outgoing.replace(Some(Vec::new())).unwrap_or_default();
-            let write = async {
-                stream.write_all(&commands).await?;
-                stream.flush().await
-            };
-            if !commands.is_empty() && !matches!(timeout(command_timeout, write).await, Ok(Ok(())))
-            {
-                return StoreDownReason::Closed;
-            }
-
-            // A slow client pauses the reading. The ticks make the loop check again.
-            let has_room = self.client_has_room();
-            input.reserve(READ_BYTES);
-            tokio::select! {
-                read = stream.read_buf(&mut input), if has_room => {
-                    if !matches!(read, Ok(1..)) {
-                        return StoreDownReason::Closed;
-                    }
-                    last_read = Instant::now();
-                    let relayed = self.relay_all(&mut input, &mut scanner, &mut is_restored);
-                    self.outbox.flush();
-                    if let Err(why) = relayed {
-                        return why;
-                    }
-                }
-                () = self.has_outgoing.notified() => {}
-                _ = ticks.tick() => match last_read.elapsed() {
-                    // The server is not read meanwhile, so its silence means nothing.
-                    _ if !has_room => last_read = Instant::now(),
-                    // The ping may have left one tick late, and still gets the whole timeout.
-                    silence if silence > PING_AFTER + POLL_INTERVAL + command_timeout => {
-                        return StoreDownReason::ResponseTimeout;
-                    }
-                    // This ping only tests the connection. Its number confirms no subscription.
-                    silence if silence > PING_AFTER => self.send(&ping(0)),
-                    _ => {}
-                },
+            let verb = pending.kind.word("unsubscribe");
+            let names = CommandArguments::of(&pending.message).skip(1);
+            for ended in names.filter(|name| !subscriptions.contains(pending.kind, name)) {
+                self.send(&command([verb.as_bytes(), ended].into_iter()));
             }
         }
     }
 
-    /// Queues the first commands of a new connection: all subscriptions, and a ping whose reply
-    /// confirms those that are pending now.
-    fn queue_restoring_commands(&self) {
-        let pending_end = self
-            .pending
-            .borrow()
-            .back()
-            .map_or(0, |pending| pending.number + 1);
-        self.outgoing.replace(Some(
-            [self.subscriptions.borrow().restore(), ping(pending_end)].concat(),
-        ));
+    /// Relays from one primary after another. Returns why messages may be missing from now on.
+    async fn follow_primary(&self, mut current: Connected) -> String {
+        loop {
+            let next = tokio::select! {
+                Err(why) = self.relay(&mut current.link, Until::Failure) => return why.to_string(),
+                next = self.successor(&current.server, &mut current.to) => next,
+            };
+            let mut next = match next {
+                Ok(next) => next,
+                Err(why) => return why,
+            };
+
+            let hand_over = self.hand_over(&mut current.link, &mut next.link);
+            match timeout(DEAD_PEER_TIMEOUT, hand_over).await {
+                Ok(Ok(())) => current = next,
+                Ok(Err(why)) => return why.to_string(),
+                Err(_) => return "the change to the next primary takes too long".to_owned(),
+            }
+        }
+    }
+
+    /// Waits until the route names another server, and connects to it. Fails if the `former` server
+    /// may lack messages of that one. `last` follows the routes to the former server.
+    async fn successor(&self, former: &RedisServer, last: &mut Route) -> Result<Connected, String> {
+        let mut route = self.servers.route.clone();
+        let (server, to) = loop {
+            let to = route.borrow_and_update().clone();
+            if let Route::To { server, .. } = to.clone() {
+                if to.has_primary_since(last) {
+                    return Err(NOT_CONTINUOUS.to_owned());
+                }
+                if server.to_string() != former.to_string() {
+                    break (server, to);
+                }
+                *last = to;
+            }
+
+            if route.changed().await.is_err() {
+                std::future::pending::<()>().await; // the process is exiting
+            }
+        };
+
+        let limit = self.response_timeout();
+        let check = &self.servers.replication_check;
+        if !check.is_continuous(former, &to, limit).await {
+            return Err(NOT_CONTINUOUS.to_owned());
+        }
+
+        // The former server goes on relaying, so a busy server may take its time.
+        let link = Link::open(&server, DEAD_PEER_TIMEOUT).await;
+        let link = link.map_err(|why| why.to_string())?;
+        Ok(Connected { link, server, to })
+    }
+
+    /// Passes a server's replies to the client. Outside a hand-over, it also sends the client's
+    /// commands.
+    async fn relay(&self, link: &mut Link, until: Until<'_>) -> Result<(), StoreDownReason> {
+        loop {
+            let is_reached = self.relay_buffered(link, until);
+            self.outbox.flush();
+            if is_reached? {
+                return Ok(());
+            }
+            if matches!(until, Until::Failure) {
+                link.send(&self.outgoing.take());
+            }
+
+            let has_room = self.client_has_room();
+            tokio::select! {
+                transferred = link.transfer(has_room) => transferred?,
+                () = self.has_outgoing.notified() => {}
+                () = sleep(POLL_INTERVAL), if !has_room => {}
+            }
+        }
     }
 
     /// Whether the client keeps up, so that the server may be read. Each message takes a place in
-    /// the outbox, so those that wait behind an earlier reply count as unanswered commands.
+    /// the outbox, so those that wait behind an earlier reply count as unanswered commands. While a
+    /// confirmation is pending, only the server's pong can release those.
     fn client_has_room(&self) -> bool {
+        let awaits_pong = !self.pending.borrow().is_empty();
         self.outbox.unwritten_bytes() < BACKLOG_BYTES_MAX
-            && self.outbox.unanswered_commands() < BACKLOG_MESSAGES_MAX
+            && (awaits_pong || self.outbox.unanswered_commands() < BACKLOG_MESSAGES_MAX)
     }
 
-    /// Handles the complete replies in `input`. Messages for ended subscriptions are dropped.
-    ///
-    /// Each message takes one place. The caller must flush the outbox. A pong sets `is_restored`,
-    /// because the server has then answered the restoring commands.
-    fn relay_all(
-        &self,
-        input: &mut BytesMut,
-        scanner: &mut Scanner,
-        is_restored: &mut bool,
-    ) -> Result<(), StoreDownReason> {
-        while let Some(length) = scanner.scan(input).map_err(|_| StoreDownReason::Protocol)? {
-            let reply = &mut input[..length];
-            match parse(reply) {
-                ServerReply::Message(kind, name)
-                    if !self.overlap.is_duplicate(reply, !*is_restored)
-                        && self.subscriptions.borrow().contains(kind, name) =>
-                {
-                    // The server sends an array, but a client of version 3 expects the push type.
-                    // Only the first byte differs.
-                    reply[0] = self.protocol.get().push();
-                    self.outbox
-                        .answer(self.outbox.reserve_places(1), reply, 1, Flush::Later);
+    /// Handles the replies that have arrived. Returns whether `until` is reached. The caller must
+    /// flush the outbox.
+    fn relay_buffered(&self, link: &mut Link, until: Until<'_>) -> Result<bool, StoreDownReason> {
+        while let Some(mut reply) = link.buffered_reply()? {
+            match parse(&reply) {
+                parsed if until.is_reached_by(&parsed) => return Ok(true),
+                ServerReply::Message {
+                    kind,
+                    name,
+                    channel,
+                } => {
+                    let is_marker = channel.starts_with(MARKER_PREFIX.as_bytes());
+                    if !is_marker && self.subscriptions.borrow().contains(kind, name) {
+                        // A client of version 3 expects the push type instead of an array.
+                        reply[0] = self.protocol.get().push();
+                        let place = self.outbox.reserve_places(1);
+                        self.outbox.answer(place, &reply, 1, Flush::Later);
+                    }
                 }
-                ServerReply::Pong(number) => {
-                    *is_restored = true;
-                    self.confirm_while(|pending| pending.number < number);
-                }
-                // An error such as `LOADING` means that a retry may succeed. The failure causes a
-                // reconnect, which sends all subscriptions again.
-                ServerReply::Error if is_temporary_refusal(reply) => {
+                ServerReply::Pong(number) => self.confirm_before(number),
+                // After an error such as `BUSY`, it is unclear which commands have succeeded.
+                ServerReply::Error if is_temporary_refusal(&reply) => {
                     return Err(StoreDownReason::Refusing);
                 }
-                ServerReply::Error => self.reject(reply, *is_restored),
-                ServerReply::Message(..) | ServerReply::Confirmation => {}
+                ServerReply::Error => self.reject(&reply)?,
+                ServerReply::Subscribed(_) | ServerReply::Other => {}
             }
-            input.advance(length);
         }
+        Ok(false)
+    }
 
-        // The rest is one incomplete reply, which must not grow without limit.
-        if input.len() > ANSWER_BYTES_MAX {
-            Err(StoreDownReason::Protocol)
-        } else {
-            Ok(())
+    /// Releases the confirmations before this place of the outbox.
+    fn confirm_before(&self, place: u64) {
+        let mut pending = self.pending.borrow_mut();
+        while let Some(ready) = pending.pop_front_if(|it| it.number < place) {
+            self.is_listening
+                .set(!self.subscriptions.borrow().is_empty());
+            self.outbox
+                .answer(ready.number, &ready.reply, 1, Flush::Now);
         }
     }
 
     /// Passes the server's error to the oldest pending subscription, and removes its new names.
-    /// During a restore the rejected name is unknown, so the error is only logged.
-    fn reject(&self, error: &[u8], is_restored: bool) {
-        let rejected = if is_restored {
-            self.pending.borrow_mut().pop_front()
-        } else {
-            None
-        };
-        let Some(rejected) = rejected else {
-            return tracing::warn!(error = %error.escape_ascii(), "Redis rejected a subscription");
-        };
+    fn reject(&self, error: &[u8]) -> Result<(), StoreDownReason> {
+        let rejected = self.pending.borrow_mut().pop_front();
+        let rejected = rejected.ok_or(StoreDownReason::Refusing)?;
 
         for name in &rejected.added {
             self.subscriptions
@@ -418,49 +434,6 @@ impl SubscriberState {
                 .remove(rejected.kind, &[name], Protocol::Resp2);
         }
         self.outbox.answer(rejected.number, error, 1, Flush::Now);
-    }
-}
-
-/// A reply on a subscribed connection.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ServerReply<'a> {
-    /// A published message, with the channel or pattern that it matches.
-    Message(ChannelKind, &'a [u8]),
-    /// The reply to [`ping`].
-    Pong(u64),
-    Error,
-    Confirmation,
-}
-
-/// Classifies one complete reply in protocol version 2. A pong without a readable number gets zero,
-/// which releases no confirmation.
-pub(crate) fn parse(reply: &[u8]) -> ServerReply<'_> {
-    let pong = |text: &[u8]| {
-        ServerReply::Pong(
-            str::from_utf8(text)
-                .ok()
-                .and_then(|text| text.parse().ok())
-                .unwrap_or(0),
-        )
-    };
-
-    match reply.first() {
-        Some(b'-') => ServerReply::Error,
-        // Without a subscription, `PING` returns only its argument.
-        Some(b'$') => pong(
-            CommandArguments::of_values(reply)
-                .next()
-                .unwrap_or_default(),
-        ),
-        _ => {
-            let mut words = CommandArguments::of(reply);
-            match (words.next().unwrap_or_default(), words.next()) {
-                (b"message", Some(name)) => ServerReply::Message(ChannelKind::Channel, name),
-                (b"pmessage", Some(name)) => ServerReply::Message(ChannelKind::Pattern, name),
-                (b"smessage", Some(name)) => ServerReply::Message(ChannelKind::Shard, name),
-                (b"pong", Some(number)) => pong(number),
-                _ => ServerReply::Confirmation,
-            }
-        }
+        Ok(())
     }
 }

@@ -1,5 +1,5 @@
 //! The channels and patterns to which one client has subscribed. The endpoint keeps them, so that
-//! they outlive a server.
+//! they outlive a planned change of the primary.
 
 use crate::frame::{Protocol, bulk, command};
 use std::collections::BTreeSet;

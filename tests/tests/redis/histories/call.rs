@@ -4,6 +4,9 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+pub(super) const INCREMENT_SCRIPT: &str = "return redis.call('INCR', KEYS[1])";
+pub(super) const INCREMENT_DIGEST: &str = "61636018f4e6b5817b89791bbed242f93fa089e3";
+
 /// Returns the time since the Unix epoch, in which the cluster reports its losses too.
 pub(super) fn now() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap()
@@ -30,6 +33,13 @@ pub(super) enum Command {
     Set(u64),
     Delete,
     Increment,
+    /// An increment by a Lua script, which the client calls by its digest.
+    ScriptIncrement,
+    /// `WATCH`, a `GET` that has returned `read`, and a transaction that sets `value`.
+    Swap {
+        read: Option<u64>,
+        value: u64,
+    },
     Push(u64),
     Pop,
     BlockingPop,
@@ -42,6 +52,8 @@ impl Command {
             Self::Set(value) => format!("SET {key} {value}"),
             Self::Delete => format!("DEL {key}"),
             Self::Increment => format!("INCR {key}"),
+            Self::ScriptIncrement => format!("EVALSHA {INCREMENT_DIGEST} 1 {key}"),
+            Self::Swap { read, value } => format!("SET {key} {value}, after watching {read:?}"),
             Self::Push(job) => format!("RPUSH {key} {job}"),
             Self::Pop => format!("LPOP {key}"),
             Self::BlockingPop => format!("BLPOP {key} 1"),
@@ -57,7 +69,14 @@ impl Command {
                 None
             }
             Self::Delete => Some(content.drain(..).count() as u64),
-            Self::Increment => {
+            Self::Swap { read, value } => {
+                let is_unchanged = content.front() == read.as_ref();
+                if is_unchanged {
+                    *content = [value].into();
+                }
+                is_unchanged.then_some(1)
+            }
+            Self::Increment | Self::ScriptIncrement => {
                 let count = content.pop_front().unwrap_or(0) + 1;
                 content.push_back(count);
                 Some(count)
@@ -72,7 +91,7 @@ impl Command {
 
     /// Whether this is a write that the endpoint sends again after the loss of a server.
     pub(super) fn is_repeatable(self) -> bool {
-        matches!(self, Self::Set(_) | Self::Delete | Self::BlockingPop)
+        matches!(self, Self::Set(_) | Self::Delete)
     }
 }
 
@@ -80,6 +99,8 @@ impl Command {
 pub(super) enum Outcome {
     /// The number in the reply; `None` for nil and `OK`.
     Reply(Option<u64>),
+    /// A transaction has not run, because another client is said to have written its key.
+    Conflict,
     /// An error which promises that the command had no effect.
     Refused(String),
     /// An error after which the command may have run once.
@@ -99,7 +120,13 @@ pub(super) struct Call {
 
 impl Call {
     pub(super) fn is_answered(&self) -> bool {
-        matches!(self.outcome, Outcome::Reply(_))
+        matches!(self.outcome, Outcome::Reply(_) | Outcome::Conflict)
+    }
+
+    /// Whether the call may have changed its key.
+    pub(super) fn may_have_written(&self) -> bool {
+        let has_run = matches!(self.outcome, Outcome::Reply(_) | Outcome::Unknown(_));
+        has_run && self.command != Command::Get
     }
 
     pub(super) fn is_unknown(&self) -> bool {
@@ -120,6 +147,7 @@ impl fmt::Display for Call {
             (Outcome::Reply(None), Command::Set(_)) => write!(f, "OK"),
             (Outcome::Reply(None), _) => write!(f, "nil"),
             (Outcome::Reply(Some(number)), _) => write!(f, "{number}"),
+            (Outcome::Conflict, _) => write!(f, "conflict"),
             (Outcome::Refused(error), _) => write!(f, "refused ({error})"),
             (Outcome::Unknown(error), _) => write!(f, "unknown ({error})"),
         }

@@ -59,10 +59,23 @@ pub(super) fn check(history: &[Call], losses: &[Loss]) -> Vec<String> {
         calls.push(call.clone());
     }
 
-    let results = by_key
-        .values()
-        .map(|calls| Search::new(calls, losses).run());
+    let results = by_key.values().map(|calls| {
+        check_conflicts(calls)?;
+        Search::new(calls, losses).run()
+    });
     results.filter_map(Result::err).collect()
+}
+
+/// Requires a concurrent write for each conflict. No loss excuses a false conflict.
+fn check_conflicts(calls: &[Call]) -> Result<(), String> {
+    let writes: Vec<_> = calls.iter().filter(|it| it.may_have_written()).collect();
+    for conflict in calls.iter().filter(|it| it.outcome == Outcome::Conflict) {
+        let overlaps = |write: &&Call| write.began < conflict.ended && write.ended > conflict.began;
+        if !writes.iter().any(overlaps) {
+            return Err(format!("no write explains\n  {conflict}"));
+        }
+    }
+    Ok(())
 }
 
 /// Each variant has the index of its call or loss. Simultaneous events happen in this order.
@@ -187,7 +200,7 @@ impl<'h> Search<'h> {
         let mut remaining = BTreeSet::new();
         for mut configuration in self.possible.iter().cloned() {
             let was_applied = configuration.applied.remove(&index);
-            if was_applied || !call.is_answered() {
+            if was_applied || !matches!(call.outcome, Outcome::Reply(_)) {
                 remaining.insert(configuration);
             }
         }
@@ -222,7 +235,7 @@ impl<'h> Search<'h> {
         let last_unknown = earlier.iter().rposition(|call| call.is_unknown());
         for (position, call) in earlier.iter().enumerate() {
             let is_source = match call.command {
-                Command::Set(value) | Command::Push(value) => {
+                Command::Set(value) | Command::Push(value) | Command::Swap { value, .. } => {
                     wrong.outcome == Outcome::Reply(Some(value))
                 }
                 _ => false,

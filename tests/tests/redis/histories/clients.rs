@@ -1,6 +1,7 @@
-//! Clients at both endpoints that share registers, a counter and queues, and record their calls.
+//! Clients at both endpoints that share registers, a counter, queues and a watched key, and record
+//! their calls.
 
-use super::call::{Call, Command, Outcome, now};
+use super::call::{Call, Command, INCREMENT_DIGEST, INCREMENT_SCRIPT, Outcome, now};
 use crate::redis::fixture::{RedisLab, SOON};
 use fastrand::Rng;
 use std::sync::Arc;
@@ -15,10 +16,17 @@ const COUNTER: &str = "counter";
 const JOBS: &str = "queue:jobs";
 /// A queue that mostly has elements.
 const BACKLOG: &str = "queue:backlog";
+const WATCHED: &str = "watched";
 /// Longest pause between two calls of a client.
 const PAUSE_MAX: Duration = Duration::from_millis(30);
 /// The errors with which a server declines to execute a command.
-const SERVER_REFUSALS: [&str; 4] = ["-NOREPLICAS", "-READONLY", "-BUSY", "-LOADING"];
+const SERVER_REFUSALS: [&str; 5] = [
+    "-NOREPLICAS",
+    "-READONLY",
+    "-BUSY",
+    "-LOADING",
+    "-EXECABORT",
+];
 
 /// The next value or job. Each is unique, so that a reply identifies its write.
 static SEQUENCE: AtomicU64 = AtomicU64::new(1_000_000);
@@ -30,11 +38,13 @@ enum Role {
     Producer,
     Consumer,
     Backlog,
+    /// Runs transactions on the shared key, and on a key that nobody else writes.
+    Watcher,
 }
 
 impl Role {
     /// The clients of one endpoint.
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Registers,
         Self::Registers,
         Self::Counter,
@@ -42,21 +52,26 @@ impl Role {
         Self::Consumer,
         Self::Consumer,
         Self::Backlog,
+        Self::Watcher,
     ];
 
-    fn choose(self, random: &mut Rng) -> (&'static str, Command) {
+    fn choose(self, own_key: &'static str, random: &mut Rng) -> (&'static str, Command) {
         let register = random.choice(REGISTERS).unwrap();
         let value = SEQUENCE.fetch_add(1, Ordering::Relaxed);
+        let swap = Command::Swap { read: None, value };
         match (self, random.u8(..100)) {
             (Self::Registers, ..35) => (register, Command::Set(value)),
             (Self::Registers, 35..50) => (register, Command::Delete),
             (Self::Registers, _) => (register, Command::Get),
-            (Self::Counter, ..80) => (COUNTER, Command::Increment),
+            (Self::Counter, ..40) => (COUNTER, Command::Increment),
+            (Self::Counter, 40..80) => (COUNTER, Command::ScriptIncrement),
             (Self::Counter, _) => (COUNTER, Command::Get),
             (Self::Producer, _) => (JOBS, Command::Push(value)),
             (Self::Consumer, _) => (JOBS, Command::BlockingPop),
             (Self::Backlog, ..45) => (BACKLOG, Command::Push(value)),
             (Self::Backlog, _) => (BACKLOG, Command::Pop),
+            (Self::Watcher, ..30) => (WATCHED, swap),
+            (Self::Watcher, _) => (own_key, swap),
         }
     }
 }
@@ -74,11 +89,15 @@ impl Client {
     /// unknown outcome ends with that answer.
     fn call(&mut self, key: &'static str, command: Command) -> Outcome {
         let began = now();
-        let outcome = self.send(key, command);
-        if !matches!(outcome, Outcome::Reply(_)) {
+        let (command, outcome) = match command {
+            Command::Swap { value, .. } => self.swap(key, value),
+            _ => (command, self.send(key, command)),
+        };
+
+        if !matches!(outcome, Outcome::Reply(_) | Outcome::Conflict) {
             retry("an answer after an error", SOON, || {
                 match self.send(COUNTER, Command::Get) {
-                    Outcome::Reply(_) => Ok(()),
+                    Outcome::Reply(_) | Outcome::Conflict => Ok(()),
                     Outcome::Refused(error) | Outcome::Unknown(error) => Err(error),
                 }
             });
@@ -95,13 +114,41 @@ impl Client {
         outcome
     }
 
+    fn ask(&mut self, text: &str) -> String {
+        let words: Vec<_> = text.split(' ').collect();
+        let reply = self.connection.ask(&words);
+        reply.expect("the endpoint replies, and keeps the connection")
+    }
+
+    /// Watches and reads a key, and then sets it in a transaction.
+    fn swap(&mut self, key: &str, value: u64) -> (Command, Outcome) {
+        let watched = self.ask(&format!("WATCH {key}"));
+        let read = match self.send(key, Command::Get) {
+            Outcome::Reply(read) if watched == "+OK" => read,
+            failed => {
+                self.ask("UNWATCH");
+                let outcome = Outcome::Refused(format!("{watched}, {failed:?}"));
+                return (Command::Swap { read: None, value }, outcome);
+            }
+        };
+
+        let command = Command::Swap { read, value };
+        self.ask("MULTI");
+        self.ask(&format!("SET {key} {value}"));
+        let outcome = match self.ask("EXEC").as_str() {
+            "*1" => {
+                assert_eq!(self.connection.receive().unwrap(), "+OK");
+                Outcome::Reply(Some(1))
+            }
+            "*-1" => Outcome::Conflict,
+            error => classify(command, error.to_owned()),
+        };
+        (command, outcome)
+    }
+
     fn send(&mut self, key: &str, command: Command) -> Outcome {
         let text = command.text(key);
-        let words: Vec<_> = text.split(' ').collect();
-        let mut reply = self
-            .connection
-            .ask(&words)
-            .expect("the endpoint replies, and keeps the connection");
+        let mut reply = self.ask(&text);
         if reply == "*2" {
             assert_eq!(self.connection.receive().unwrap(), key);
             reply = self.connection.receive().unwrap();
@@ -121,7 +168,7 @@ impl Client {
 
     /// Reads every key and empties the queues, so that the last writes are checked too.
     fn read_back(&mut self) {
-        for key in REGISTERS.into_iter().chain([COUNTER]) {
+        for key in REGISTERS.into_iter().chain([COUNTER, WATCHED]) {
             self.call(key, Command::Get);
         }
         for queue in [JOBS, BACKLOG] {
@@ -133,8 +180,7 @@ impl Client {
 /// Returns what an error promises about its command.
 fn classify(command: Command, error: String) -> Outcome {
     let has_timed_out = error.starts_with("-TRYAGAIN");
-    let is_unknown = command == Command::BlockingPop
-        || error.contains("unknown whether this was done")
+    let is_unknown = error.contains("unknown whether this was done")
         || (has_timed_out && command.is_repeatable());
     if is_unknown {
         return Outcome::Unknown(error);
@@ -182,9 +228,13 @@ impl Clients {
         let stop = Arc::clone(&self.stop);
         let answers = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&answers);
+        let own_key = format!("watched:{}", client.name).leak();
         let thread = std::thread::spawn(move || {
+            let loaded = client.connection.ask(&["SCRIPT", "LOAD", INCREMENT_SCRIPT]);
+            assert_eq!(loaded.unwrap(), INCREMENT_DIGEST);
+
             while !stop.load(Ordering::Relaxed) {
-                let (key, command) = role.choose(&mut random);
+                let (key, command) = role.choose(own_key, &mut random);
                 if let Outcome::Reply(_) = client.call(key, command) {
                     counted.fetch_add(1, Ordering::Relaxed);
                 }

@@ -1,11 +1,20 @@
 //! The faults under which a history is recorded.
 
+use super::messages::{confirm_subscription, next_message};
 use crate::redis::fixture::RedisLab;
 use fastrand::Rng;
 use std::thread::sleep;
 use std::time::Duration;
 use twinsite_drill::process_name::ProcessName;
 use twinsite_model::NodeName;
+
+/// The rate of a narrow link, in bytes per second: 20 Mbit/s.
+const NARROW_RATE: u64 = 2_500_000;
+/// Number of large messages or scripts, and the size of each. The messages exceed what the endpoint
+/// reads ahead. The scripts would fill a narrow link for seconds if each connection loaded them.
+const LARGE_MESSAGES: usize = 300;
+const LARGE_SCRIPTS: usize = 20;
+const LARGE_BYTES: usize = 50_000;
 
 /// Keeps a server busy for the seconds in its argument.
 const BUSY_SCRIPT: &str = "
@@ -25,10 +34,15 @@ pub(super) enum Kind {
     SlowCommand,
     KilledNode,
     KilledServer,
+    RestartedReplica,
+    /// A switch, while one client leaves its messages unread, and another never ends its watch.
+    SlowClients,
+    /// A switch over narrow links, while there are many scripts to load.
+    NarrowLink,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Cut,
         Self::Isolation,
         Self::Switch,
@@ -36,15 +50,21 @@ impl Kind {
         Self::SlowCommand,
         Self::KilledNode,
         Self::KilledServer,
+        Self::RestartedReplica,
+        Self::SlowClients,
+        Self::NarrowLink,
     ];
 
     /// Whether clients must see no error.
     pub(super) fn is_planned(self) -> bool {
-        matches!(self, Self::Switch | Self::Reload)
+        matches!(
+            self,
+            Self::Switch | Self::Reload | Self::SlowClients | Self::NarrowLink
+        )
     }
 
     pub(super) fn may_lose_writes(self) -> bool {
-        !self.is_planned() && self != Self::SlowCommand
+        !self.is_planned() && !matches!(self, Self::SlowCommand | Self::RestartedReplica)
     }
 }
 
@@ -83,7 +103,7 @@ impl Fault {
         })
     }
 
-    /// Causes the fault, and repairs it. Fails if a slow command does not get its reply.
+    /// Causes the fault, and repairs it. Fails if the fault's own client gets a wrong reply.
     pub(super) fn inject(self, lab: &mut RedisLab, primary: &NodeName) -> Result<(), String> {
         let replica = &lab.other(primary);
         let node = if self.at_replica { replica } else { primary };
@@ -95,6 +115,9 @@ impl Fault {
             Kind::SlowCommand => self.keep_busy(lab, node)?,
             Kind::KilledNode => self.kill(lab, &ProcessName::Node(node.clone())),
             Kind::KilledServer => self.kill(lab, &ProcessName::ManagedRedis(node.clone())),
+            Kind::RestartedReplica => self.kill(lab, &ProcessName::ManagedRedis(replica.clone())),
+            Kind::SlowClients => switch_with_slow_clients(lab, node, replica)?,
+            Kind::NarrowLink => switch_over_narrow_links(lab, primary, replica),
         }
         Ok(())
     }
@@ -123,4 +146,46 @@ impl Fault {
         }
         Ok(())
     }
+}
+
+fn switch_with_slow_clients(lab: &RedisLab, at: &NodeName, to: &NodeName) -> Result<(), String> {
+    let [mut subscriber, mut publisher, mut watcher] =
+        [(); 3].map(|()| lab.endpoints[at].connect());
+    let large = |number| format!("{number}{}", "x".repeat(LARGE_BYTES));
+    confirm_subscription(&mut subscriber, "large").unwrap();
+    watcher.ask(&["WATCH", "forgotten"]).unwrap();
+
+    for number in 0..=LARGE_MESSAGES {
+        if number == LARGE_MESSAGES {
+            lab.switch_to(to);
+        }
+        let message = large(number);
+        publisher.ask(&["PUBLISH", "large", &message]).unwrap();
+    }
+
+    let mut is_received = |number| next_message(&mut subscriber).ok() == Some(large(number));
+    if let Some(number) = (0..=LARGE_MESSAGES).find(|number| !is_received(*number)) {
+        return Err(format!("the slow subscriber lacks the message {number}"));
+    }
+
+    let [_, executed] = ["MULTI", "EXEC"].map(|command| watcher.ask(&[command]).unwrap());
+    if !executed.starts_with("-TRYAGAIN") {
+        return Err(format!("a transaction got {executed} for its lost watch"));
+    }
+    Ok(())
+}
+
+fn switch_over_narrow_links(lab: &RedisLab, from: &NodeName, to: &NodeName) {
+    let mut client = lab.endpoints[from].connect();
+    for number in 0..LARGE_SCRIPTS {
+        let script = format!("return {number} --{}", "x".repeat(LARGE_BYTES));
+        client.ask(&["SCRIPT", "LOAD", &script]).unwrap();
+    }
+
+    lab.narrow(NARROW_RATE);
+    lab.switch_to(to);
+
+    // The reply shows that the endpoint has loaded the scripts. The other clients record errors.
+    client.ask(&["GET", "any"]).unwrap();
+    lab.heal();
 }

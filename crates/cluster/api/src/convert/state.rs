@@ -244,6 +244,7 @@ fn upstreams(state: &State, spec: &ClusterSpec) -> Vec<v1::UpstreamState> {
             evidence_age_ms: None,
             invalid_announcement: None,
             tcp: upstream.is_tcp(),
+            lacks_media: state.lacks_media(&upstream.media_nodes),
             not_primary: state.is_not_primary(&upstream.name),
             not_replica: state.is_not_replica(&upstream.name),
             writer_of: state

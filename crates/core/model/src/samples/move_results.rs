@@ -1,9 +1,10 @@
-//! Samples of the results of moves.
+//! Samples of the results of moves, and of the other additions of their format.
 
 use super::{spec, state_with_writer};
-use crate::spec::Failback;
+use crate::spec::{Failback, UpstreamProtocol, UpstreamSpec};
 use crate::{
-    Command, Format, Incarnation, MoveResult, NodeId, OperationKind, Reason, State, WallTime,
+    Command, Format, Incarnation, MoveResult, NodeId, OperationKind, Reason, State, UpstreamName,
+    WallTime,
 };
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ pub(crate) fn state_with_move_results() -> State {
     state
 }
 
-pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 5] {
+pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 6] {
     let record = |took, failure| Command::RecordMoveResult {
         ip: spec().floating_ips[0].name.clone(),
         node: NodeId(3),
@@ -60,7 +61,21 @@ pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 5] {
         detection: Duration::ZERO,
     };
 
+    let mut with_media = spec();
+    let room_server = &mut with_media.upstreams[0];
+    let name: UpstreamName = "media".parse().unwrap();
+    room_server.media_nodes = vec![name.clone()];
+    let mut node = UpstreamSpec::new(name, room_server.site.clone(), "10.1.0.1:3000".to_owned());
+    node.protocol = UpstreamProtocol::Tcp;
+    with_media.upstreams.push(node);
+
     [
+        (
+            "apply-spec-with-media-nodes",
+            Command::ApplySpec {
+                spec: with_media.into(),
+            },
+        ),
         (
             "apply-spec-with-spare",
             Command::ApplySpec {

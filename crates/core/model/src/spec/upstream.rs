@@ -48,6 +48,10 @@ pub struct UpstreamSpec {
     /// The ports on which the instance receives media, which no other instance uses. Default: a share of `media.ports`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub media_ports: Option<PortRange>,
+    /// The TCP upstreams that carry the calls of this room server, as edumeet 4's media nodes do. While all of them are
+    /// unhealthy, new rooms go to other room servers. Present rooms stay.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub media_nodes: Vec<UpstreamName>,
     /// Probe settings that differ from `[health]`.
     #[serde(default, skip_serializing_if = "ProbeOverrides::is_empty")]
     pub health: ProbeOverrides,
@@ -155,6 +159,7 @@ impl UpstreamSpec {
             keep_alive_timeout: None,
             proxy_protocol: None,
             media_ports: None,
+            media_nodes: Vec::new(),
             health: ProbeOverrides::default(),
         }
     }

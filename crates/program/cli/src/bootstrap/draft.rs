@@ -55,6 +55,8 @@ pub(crate) struct SpecDraft {
     pub witness: Option<SiteValues<IpAddr>>,
     /// Meeting instances.
     pub instances: Vec<SiteValues<SocketAddr>>,
+    /// The media nodes of edumeet 4.
+    pub media_nodes: Vec<SiteValues<SocketAddr>>,
     /// Media address that each site's instances announce.
     pub announced: Vec<SiteValues<IpAddr>>,
     pub floating: Option<FloatingIpDraft>,
@@ -126,6 +128,11 @@ pub(crate) enum DraftError {
     NothingAnnounced(SiteName),
     #[error("--announce: a service without media announces no address; omit the option")]
     NeedlessAnnouncement,
+    #[error(
+        "--media-node {0}=...: only a room server of edumeet 4 uses one; add --service edumeet-4 \
+         and --instance {0}=..."
+    )]
+    NeedlessMediaNode(SiteName),
     #[error("--service tcp: the service has no HTTP and no rooms; omit --https and --redis")]
     NeedlessHttp,
     #[error("--service tcp: the clients have no address; add --floating-ip IP")]
@@ -226,6 +233,13 @@ impl SpecDraft {
         }
         if !self.service.has_meetings() && !self.announced.is_empty() {
             return Err(DraftError::NeedlessAnnouncement);
+        }
+
+        for group in &self.media_nodes {
+            let has_instances = self.instances.iter().any(|it| it.site == group.site);
+            if !has_instances || self.service != ServiceKind::Edumeet4 {
+                return Err(DraftError::NeedlessMediaNode(group.site.clone()));
+            }
         }
 
         if let Some(floating) = &self.floating {
@@ -380,7 +394,8 @@ impl SpecDraft {
             }
         }
 
-        self.service.write_upstreams(text, &self.instances)?;
+        self.service
+            .write_upstreams(text, &self.instances, &self.media_nodes)?;
         if let Some(floating) = &self.floating {
             self.write_floating(text, floating)?;
             floating.write_spare(text)?;
@@ -568,6 +583,7 @@ mod tests {
             }),
             redis: Some("redis://10.3.0.9:6379/0".to_owned()),
             service: ServiceKind::Edumeet3,
+            media_nodes: Vec::new(),
             https: Vec::new(),
             turn: None,
             acme_directory: None,
@@ -676,6 +692,37 @@ mod tests {
             .unwrap_err();
             assert_eq!(error, DraftError::HttpsHost(wrong.to_owned()));
         }
+    }
+
+    #[test]
+    fn a_room_server_gets_the_media_nodes_of_its_own_site() {
+        let mut draft = SpecDraft {
+            service: ServiceKind::Edumeet4,
+            media_nodes: vec![group("gra=10.1.0.1:3000,10.1.0.2:3000")],
+            ..draft()
+        };
+        let text = draft.to_toml().unwrap();
+        let spec = spec::from_toml(&text).unwrap();
+
+        let media_nodes = |name: &str| {
+            let room_server = spec.upstream(&name.parse().unwrap()).unwrap();
+            let names = room_server.media_nodes.iter();
+            names.map(ToString::to_string).collect::<Vec<_>>()
+        };
+        assert_eq!(media_nodes("gra-room-1"), ["gra-media-1", "gra-media-2"]);
+        assert_eq!(media_nodes("sbg-room-1"), [""; 0]);
+
+        let warnings = spec::validate::warnings(&spec);
+        assert!(
+            warnings
+                .iter()
+                .all(|it| !it.to_string().contains("-media-"))
+        );
+        let misspelt = text.replace("[\"gra-media-1\"", "[\"gra-client-1\"");
+        assert!(spec::from_toml(&misspelt).is_err());
+
+        draft.service = ServiceKind::Edumeet3;
+        assert!(draft.to_toml().is_err());
     }
 
     #[test]

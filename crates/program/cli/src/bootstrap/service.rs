@@ -57,6 +57,11 @@ const COMPONENTS: [Component; 4] = [
     },
 ];
 
+/// The further keys of a media node. It always speaks TLS, usually with edumeet's own certificate.
+const MEDIA_NODE: &str = "protocol = \"tcp\"\n\
+                          tls = { verify = false }\n\
+                          health = { protocol = \"https\", path = \"/health\" }\n";
+
 impl ServiceKind {
     /// Whether the instances receive media, and thus read their announced address from a node.
     pub(crate) fn instances_announce(self) -> bool {
@@ -72,6 +77,7 @@ impl ServiceKind {
         self,
         text: &mut String,
         sites: &[SiteValues<SocketAddr>],
+        media_nodes: &[SiteValues<SocketAddr>],
     ) -> std::fmt::Result {
         let mut write =
             |kind: &str, site: &SiteValues<SocketAddr>, addresses: &[SocketAddr], keys: &str| {
@@ -97,7 +103,15 @@ impl ServiceKind {
                 Self::Web => write("web", site, &site.members, "")?,
                 Self::Tcp => write("tcp", site, &site.members, "protocol = \"tcp\"\n")?,
                 Self::Edumeet4 => {
-                    write("room", site, &site.members, "")?;
+                    if let Some(own) = media_nodes.iter().find(|it| it.site == site.site) {
+                        let names = upstream_names("media", site, own.members.len());
+                        let key = format!("media_nodes = {:?}\n", names.collect::<Vec<_>>());
+                        write("room", site, &site.members, &key)?;
+                        write("media", site, &own.members, MEDIA_NODE)?;
+                    } else {
+                        write("room", site, &site.members, "")?;
+                    }
+
                     for component in &COMPONENTS {
                         write(
                             component.name,
@@ -280,6 +294,7 @@ probe = "socket.io"
 const EDUMEET_4: &str = r#"
 # All participants of a room must reach the same room server. The query names the room.
 # Media does not pass the proxy: start each media node with --announcedIp and the `announced_ip` of its site.
+# List only a room server's own site's media nodes in its config.json.
 [[route]]
 name = "signalling"
 path = "/socket.io/*"

@@ -2,6 +2,7 @@
 
 pub(crate) mod automation;
 pub(crate) mod maintenance_arguments;
+pub(crate) mod media_nodes;
 pub(crate) mod moves;
 pub mod notify;
 pub(crate) mod redis;

@@ -190,6 +190,9 @@ fn upstream(upstream: &v1::UpstreamState, connections: Option<u32>) -> UpstreamS
     let status = match upstream.verdict() {
         v1::Verdict::Healthy if !upstream.writer_of.is_empty() => Severity::Good.of("writer"),
         v1::Verdict::Healthy if upstream.claims_primary => Severity::Good.of("unused primary"),
+        v1::Verdict::Healthy if upstream.lacks_media => {
+            Severity::Warning.of("no new rooms: no media node works")
+        }
         v1::Verdict::Healthy => Severity::Good.of("healthy"),
         v1::Verdict::Draining => Severity::Warning.of("draining"),
         v1::Verdict::Unhealthy if upstream.not_primary => Severity::Good.of("not primary"),

@@ -32,7 +32,7 @@ async fn connect(socket: &Path, router: &Router, endpoint: &RedisEndpoint) -> io
     let (read, write) = UnixStream::connect(socket).await?.into_split();
     let (stopped, to_confirm) = watch::channel(None);
     tokio::select! {
-        result = receive(read, router, &stopped) => result,
+        result = receive(read, router, endpoint, &stopped) => result,
         result = send(write, endpoint, to_confirm) => result,
     }
 }
@@ -40,6 +40,7 @@ async fn connect(socket: &Path, router: &Router, endpoint: &RedisEndpoint) -> io
 async fn receive(
     read: OwnedReadHalf,
     router: &Router,
+    endpoint: &RedisEndpoint,
     stopped: &watch::Sender<Option<PrimaryToken>>,
 ) -> io::Result<()> {
     let mut read = BufReader::new(read);
@@ -56,6 +57,9 @@ async fn receive(
 
         let route_update =
             RedisRouteUpdate::from(serde_json::from_slice::<RedisRouteMessage>(&line)?);
+        if router.is_revoked_by(&route_update) {
+            endpoint.finish_watches().await;
+        }
         router.apply(&route_update);
 
         // The route has changed by now, so no further command is sent.

@@ -203,6 +203,14 @@ impl Router {
         }
     }
 
+    /// Whether an update ends the present permit.
+    pub(super) fn is_revoked_by(&self, route_update: &RedisRouteUpdate) -> bool {
+        let mut holder = self.holder.get();
+        let had_permit = holder.permit().is_some();
+        holder.apply(route_update);
+        had_permit && holder.permit().is_none()
+    }
+
     fn is_managed(&self) -> bool {
         self.settings.borrow().source == PrimarySource::Cluster
     }

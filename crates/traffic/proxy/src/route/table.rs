@@ -92,10 +92,23 @@ pub(crate) struct Upstream {
     pub(crate) slots: Option<(u32, Arc<Semaphore>)>,
     /// Whether it keeps its connections only while it is the primary.
     pub(crate) may_be_replica: bool,
+    media_nodes: Vec<UpstreamName>,
+    /// The indices of the upstreams that have this one as a media node.
+    media_users: Vec<usize>,
     /// The sets that contain it.
     sets: Vec<usize>,
     pub(crate) load: Arc<UpstreamLoad>,
     pub(crate) stats: Arc<RequestStats>,
+}
+
+impl Upstream {
+    /// Returns the verdict that orders the tiers. A room server without media counts as draining.
+    fn verdict(&self, state: &State) -> Verdict {
+        match state.verdict(&self.name) {
+            Verdict::Healthy if state.lacks_media(&self.media_nodes) => Verdict::Draining,
+            verdict => verdict,
+        }
+    }
 }
 
 /// This node's counters and state for an upstream. They outlive tables.

@@ -202,7 +202,7 @@ impl<'a> Exchange<'a> {
         if !queue.is_awaiting() {
             self.silent_since = Instant::now();
         }
-        queue.gather(&mut self.out);
+        queue.gather(&mut self.out, &self.connection.watch_gate);
     }
 
     /// Writes queued commands until none is left, or the socket is full. Both cases give `Ok`.

@@ -7,6 +7,7 @@ use crate::blocking::BlockingCommand;
 use crate::frame::Scanner;
 use crate::outbox::Flush;
 use crate::request::{Outcome, Request};
+use crate::watch::{WATCH_LOST, Watch, WatchGate, WatchStep};
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -27,6 +28,19 @@ pub(super) struct Queue {
     commands: usize,
     bytes: usize,
     waker: Option<Waker>,
+    /// The watch that the server has, once it has read all sent requests.
+    watch: Option<Watch>,
+}
+
+/// What the next unsent request needs because of a watch.
+enum WatchNeed {
+    Nothing,
+    /// It would begin a watch, and the gate is closed.
+    Wait,
+    /// The server has another watch, whose `UNWATCH` or transaction was never sent.
+    Unwatch,
+    /// It is a transaction whose watch the server lacks.
+    Fail,
 }
 
 impl Queue {
@@ -57,7 +71,7 @@ impl Queue {
 
     /// Appends unsent requests to `out`, until it holds `WRITE_BYTES` bytes. A blocking command
     /// travels alone, so that it can continue at another server without changing the order.
-    pub(super) fn gather(&mut self, out: &mut BytesMut) {
+    pub(super) fn gather(&mut self, out: &mut BytesMut, gate: &WatchGate) {
         while out.len() < WRITE_BYTES && !self.is_blocked() {
             let Some(request) = self.requests.get_mut(self.sent) else {
                 return;
@@ -74,9 +88,30 @@ impl Queue {
                 continue;
             }
 
-            request.encode(out);
-            self.sent += 1;
+            let step = request.watch_step();
+            match step.map_or(WatchNeed::Nothing, |it| follow(&mut self.watch, it, gate)) {
+                WatchNeed::Nothing => {
+                    request.encode(out);
+                    self.sent += 1;
+                }
+                WatchNeed::Wait => return,
+                WatchNeed::Unwatch => {
+                    let unwatch = Request::unwatch(request.received_at);
+                    self.requests.insert(self.sent, unwatch);
+                    self.recount();
+                }
+                WatchNeed::Fail => {
+                    let failed = self.requests.remove(self.sent);
+                    self.recount();
+                    failed.into_iter().for_each(|it| it.fail(WATCH_LOST));
+                }
+            }
         }
+    }
+
+    /// Whether the server has a watch that can still succeed.
+    pub(super) fn has_watch(&self) -> bool {
+        self.watch.as_ref().is_some_and(|watch| !watch.is_lost())
     }
 
     /// Whether there are unsent requests.
@@ -174,9 +209,6 @@ impl Queue {
 
     /// Requeues the sent requests after a lost connection, as far as `may_repeat` allows. Returns
     /// the others, oldest first. The caller must fail them.
-    ///
-    /// Redis forgets `WATCH` with the connection, so a key may change unnoticed. The unsent
-    /// transactions that watch keys therefore end as conflicts, which clients retry.
     pub(super) fn requeue_after_disconnect(
         &mut self,
         may_repeat: impl Fn(&Request) -> bool,
@@ -189,10 +221,10 @@ impl Queue {
             self.requests.push_front(request.rest());
         }
 
-        for request in self.take_unsent(|request| request.conflict_reply().is_some()) {
-            let conflict = request.conflict_reply().unwrap_or_default();
-            request.answer(conflict);
+        if let Some(watch) = self.watch.take() {
+            watch.forget();
         }
+        self.recount();
         failed
     }
 
@@ -312,6 +344,24 @@ impl Queue {
     }
 }
 
+/// Returns what a request needs before it is sent. If that is nothing, it updates `at_server`.
+fn follow(at_server: &mut Option<Watch>, step: WatchStep<'_>, gate: &WatchGate) -> WatchNeed {
+    let present = at_server.as_ref();
+    *at_server = match step {
+        WatchStep::Extend(watch) if present == Some(watch) => return WatchNeed::Nothing,
+        WatchStep::Extend(_) | WatchStep::Execute(None) if present.is_some() => {
+            return WatchNeed::Unwatch;
+        }
+        WatchStep::Extend(_) if gate.is_closed() => return WatchNeed::Wait,
+        WatchStep::Extend(watch) => Some(watch.clone()),
+        WatchStep::Execute(Some(watch)) if present != Some(watch) || watch.is_lost() => {
+            return WatchNeed::Fail;
+        }
+        WatchStep::Execute(_) | WatchStep::End => None,
+    };
+    WatchNeed::Nothing
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -336,7 +386,7 @@ mod tests {
 
     fn gathered(queue: &mut Queue) -> String {
         let mut out = BytesMut::new();
-        queue.gather(&mut out);
+        queue.gather(&mut out, &WatchGate::default());
         String::from_utf8(out.to_vec()).unwrap()
     }
 
@@ -429,7 +479,7 @@ mod tests {
         assert_eq!(gathered(&mut queue), "*1\r\n$1\r\nc\r\n");
         assert_eq!(queue.bytes, 11);
 
-        queue.answered(b"+3", 1);
+        queue.answered(b"+3\r\n", 1);
         assert_eq!(
             (
                 queue.len(),
@@ -437,7 +487,7 @@ mod tests {
                 outbox.unanswered_commands(),
                 outbox.unwritten_bytes()
             ),
-            (0, 0, 0, "+1+2+3".len())
+            (0, 0, 0, "+1+2+3\r\n".len())
         );
     }
 

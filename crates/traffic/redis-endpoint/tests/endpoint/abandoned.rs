@@ -95,7 +95,8 @@ fn the_clients_of_a_restarted_server_are_not_killed() {
     others[9].line("RPUSH jobs one");
 
     endpoint.route.send_replace(route);
-    assert_eq!(worker.receive(), "jobs one");
+    assert!(worker.receive().contains("unknown whether this was done"));
+    assert_eq!(worker.line("BLPOP jobs 0"), "jobs one");
     for other in &mut others {
         assert_eq!(other.line("PING"), "+PONG");
     }
@@ -166,7 +167,7 @@ fn a_failure_closes_the_connection_only_for_libraries_that_need_it() {
 
     redis.kill();
     assert_eq!(python.0.read(&mut [0]).unwrap(), 0);
-    assert!(node.receive().starts_with("-TRYAGAIN"));
+    assert!(node.receive().starts_with("-ERR"));
     assert_eq!(node.line("PING"), "+PONG");
 }
 
@@ -230,4 +231,22 @@ fn the_own_error_of_a_script_is_no_refusal() {
         );
     }
     assert_eq!(client.line("GET runs"), "4");
+}
+
+#[test]
+fn a_repeated_deletion_does_not_claim_that_the_key_was_missing() {
+    let Some(redis) = Redis::start() else { return };
+    let relay = Relay::before(&redis);
+    let endpoint = Endpoint::start(relay.route.clone());
+    let mut client = endpoint.client();
+    client.line("MSET token 1 other 1");
+
+    // The first run deletes the token, and its reply is lost.
+    let batch: [&[&str]; 3] = [&["DEL", "token"], &["EXISTS", "token"], &["DEL", "other"]];
+    let withheld = relay.withhold(|| client.0.write_all(&batch.map(encode).concat()).unwrap());
+    direct(&redis).line("DEL token");
+    withheld.endpoint.shutdown(Shutdown::Both).unwrap();
+
+    assert!(client.receive().contains("unknown whether this was done"));
+    assert_eq!([client.receive(), client.receive()], [":0", ":1"]);
 }

@@ -11,6 +11,8 @@ mod queries;
 mod relay;
 mod server;
 mod stateful;
+mod subscriptions;
+mod watches;
 
 use server::Redis;
 use std::io::{Read, Write};

@@ -3,11 +3,10 @@
 
 use crate::server::Redis;
 use crate::{Endpoint, SOON, direct, now, server_settings};
-use std::time::Instant;
 use twinsite_model::PrimaryToken;
 use twinsite_redis_endpoint::{Permit, Route};
 
-fn permitted(redis: &Redis, epoch: u64) -> Route {
+pub(crate) fn permitted(redis: &Redis, epoch: u64) -> Route {
     let permit = Permit {
         token: PrimaryToken::new(1, epoch),
         until: now() + 10 * SOON,
@@ -18,7 +17,7 @@ fn permitted(redis: &Redis, epoch: u64) -> Route {
     }
 }
 
-fn revoke(endpoint: &Endpoint) {
+pub(crate) fn revoke(endpoint: &Endpoint) {
     endpoint.route.send_replace(Route::Nowhere {
         why: "the primary is changing".to_owned(),
     });
@@ -102,38 +101,4 @@ fn a_blocked_command_stays_at_a_primary_that_is_appointed_again() {
             .line("INFO commandstats")
             .contains("cmdstat_blpop:calls=1,")
     );
-}
-
-#[test]
-fn a_subscriber_gets_each_message_once_while_it_follows_the_primary() {
-    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else {
-        return;
-    };
-    let endpoint = Endpoint::start(permitted(&old, 1));
-    let mut subscriber = endpoint.client();
-    subscriber.line("SUBSCRIBE news");
-
-    let mut replica = direct(&old);
-    let mut publisher = direct(&new);
-    replica.line(&format!("REPLICAOF 127.0.0.1 {}", new.port));
-    publisher.wait_for_info("state=online");
-    publisher.line("SET replicated 1");
-    replica.wait_for("GET replicated", "1");
-
-    endpoint.route.send_replace(permitted(&new, 2));
-    let begun = Instant::now();
-    let mut published = 0;
-    while replica.line("PUBSUB NUMSUB news") != "news :0" {
-        assert!(
-            begun.elapsed() < SOON,
-            "the subscriber stays at the replica"
-        );
-        publisher.line(&format!("PUBLISH news {published}"));
-        published += 1;
-    }
-    assert_eq!(publisher.line(&format!("PUBLISH news {published}")), ":1");
-
-    for number in 0..=published {
-        assert_eq!(subscriber.receive(), format!("message news {number}"));
-    }
 }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use twinsite_redis_endpoint::Route;
 
 /// Commands of two clients. `1 <` reads one more reply of the first.
-const STORY: &str = "1 GET none; 1 HSET h f 1; 1 HGETALL h; 1 SADD s m; 1 SMEMBERS s; 1 ZADD z 1.5 m; 1 ZSCORE z m; 1 CLIENT GETNAME
+const STORY: &str = "1 GET none; 1 HSET h f 1; 1 HGETALL h; 1 SADD s m; 1 SMEMBERS s; 1 ZADD z 1.5 m; 1 ZSCORE z m; 1 CLIENT GETNAME; 1 COMMAND COUNT
     1 EXEC; 1 DISCARD; 1 MULTI; 1 EXEC; 1 MULTI; 1 MULTI; 1 INCR n; 2 GET n; 1 PING; 1 GET h; 1 WATCH n; 1 HGETALL h; 1 EXEC; 2 GET n
     1 MULTI; 1 INCR n; 1 DISCARD; 1 GET n; 1 MULTI; 1 INCR n; 1 SYNC; 1 EXEC; 1 GET n; 1 NOSUCH
     1 XADD x 1-1 a b; 1 XREAD BLOCK 10 STREAMS x 0; 1 BLPOP none 0.01; 1 MULTI; 1 BLPOP none 0; 1 EXEC; 1 PFADD p a; 1 ZRANGEBYLEX z - +
@@ -131,18 +131,15 @@ fn a_watch_that_lost_its_server_fails_the_transaction() {
 
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
+
+    // This library would take a closed connection for a conflict.
+    client.line("CLIENT SETINFO LIB-NAME redis-py");
     assert_eq!(client.line("WATCH n"), "+OK");
 
     redis.kill();
     redis.restart();
-    assert_eq!(
-        [
-            client.line("MULTI"),
-            client.line("INCR n"),
-            client.line("EXEC")
-        ],
-        ["+OK", "+QUEUED", "*-1"]
-    );
+    let [_, _, executed] = ["MULTI", "INCR n", "EXEC"].map(|line| client.line(line));
+    assert!(executed.starts_with("-TRYAGAIN"), "{executed}");
 
     assert_eq!(
         [
@@ -165,55 +162,6 @@ fn a_watch_that_lost_its_server_fails_the_transaction() {
     {
         assert!(begun.elapsed() < SOON, "its own connection stays open");
     }
-}
-
-#[test]
-fn subscriptions_outlive_their_server() {
-    let (Some(mut first), Some(second)) = (Redis::start(), Redis::start()) else {
-        return;
-    };
-
-    let endpoint = Endpoint::with_timeouts(&first, TIMEOUT, TIMEOUT);
-    let mut subscriber = endpoint.client();
-    let mut publisher = endpoint.client();
-    assert_eq!(subscriber.line("PSUBSCRIBE a*"), "psubscribe a* :1");
-
-    first.kill();
-    subscriber.send(&["SUBSCRIBE", "b"]);
-    assert_eq!(
-        publisher.line("PUBLISH a lost"),
-        ":0",
-        "an outage is no error"
-    );
-    assert_eq!(subscriber.receive(), "subscribe b :2");
-
-    first.restart();
-    publisher.wait_for("PUBLISH b one", ":1");
-    assert_eq!(subscriber.receive(), "message b one");
-
-    first.freeze();
-    endpoint.route.send_replace(Route::To {
-        server: server_settings(&second),
-        under: None,
-    });
-    publisher.wait_for("PUBLISH a two", ":1");
-    assert_eq!(subscriber.receive(), "pmessage a* a two");
-    drop(subscriber);
-    publisher.wait_for("PUBLISH a three", ":0");
-}
-
-#[test]
-fn a_forbidden_channel_is_rejected_and_not_kept() {
-    let Some(redis) = Redis::start() else { return };
-    assert_eq!(
-        direct(&redis).line("ACL SETUSER default resetchannels &a"),
-        "+OK"
-    );
-    let endpoint = Endpoint::before(&redis);
-    let mut client = endpoint.client();
-    assert_eq!(client.line("SUBSCRIBE a"), "subscribe a :1");
-    assert!(client.line("SUBSCRIBE b").starts_with("-NOPERM"));
-    assert_eq!(client.line("UNSUBSCRIBE a"), "unsubscribe a :0");
 }
 
 #[test]
@@ -268,6 +216,35 @@ fn a_script_outlasts_its_server_also_inside_a_transaction() {
         client.line(line);
     }
     assert!(client.line("EXEC").ends_with(":7"));
+}
+
+#[test]
+fn many_connections_load_the_scripts_once() {
+    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
+    let endpoint = Endpoint::before(&first);
+    let mut clients = [(); 20].map(|()| endpoint.client());
+    let mut digest = String::new();
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.line("BLPOP none 0.001");
+        digest = client.line(&format!("SCRIPT LOAD return({number})"));
+    }
+
+    let mut server = direct(&second);
+    server.line("SET server second");
+    endpoint.route.send_replace(Route::To {
+        server: server_settings(&second),
+        under: None,
+    });
+    for client in &mut clients {
+        client.wait_for("GET server", "second");
+        assert_eq!(client.line(&format!("EVALSHA {digest} 0")), ":19");
+    }
+
+    // The last script is the endpoint's marker.
+    let statistics = server.line("INFO commandstats");
+    assert!(statistics.contains("script|load:calls=21,"), "{statistics}");
 }
 
 #[test]
@@ -352,6 +329,9 @@ fn blocked_commands_leave_a_server_that_does_not_end_them() {
     });
 
     assert!(reader.receive().ends_with("hello"));
-    assert_eq!(worker.receive(), "jobs one");
+
+    // The first server may have taken an element, whose reply is lost.
+    assert!(worker.receive().contains("unknown whether this was done"));
+    assert_eq!(worker.line("BLPOP jobs 0"), "jobs one");
     server.wait_for_info("blocked_clients:0");
 }

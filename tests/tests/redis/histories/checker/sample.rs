@@ -120,7 +120,7 @@ fn a_loss_takes_effect_only_at_the_change_of_primary() {
 }
 
 #[test]
-fn a_blocked_consumer_loses_at_most_one_job_in_a_loss() {
+fn a_blocked_consumer_loses_no_job_without_an_error() {
     let is_accepted = |pop, losses: &[Loss]| {
         let history = [
             call(0..1, Push(7), 1),
@@ -131,9 +131,21 @@ fn a_blocked_consumer_loses_at_most_one_job_in_a_loss() {
         check(&history, losses).is_empty()
     };
 
-    assert!(is_accepted(call(15..25, BlockingPop, 8), &[LOSS]));
-    assert!(!is_accepted(call(15..25, BlockingPop, 9), &[LOSS]));
-    assert!(!is_accepted(call(15..25, BlockingPop, 8), &[]));
-    assert!(!is_accepted(call(21..25, BlockingPop, 8), &[LOSS]));
-    assert!(!is_accepted(call(15..25, Pop, 8), &[LOSS]));
+    assert!(is_accepted(call(15..25, BlockingPop, 7), &[LOSS]));
+    assert!(!is_accepted(call(15..25, BlockingPop, 8), &[LOSS]));
+}
+
+#[test]
+fn a_conflict_needs_a_concurrent_write_and_a_swap_needs_its_value() {
+    let swap = |read| Command::Swap { read, value: 2 };
+    let conflict = |seconds| Call {
+        outcome: Outcome::Conflict,
+        ..call(seconds, swap(Some(1)), None)
+    };
+    let with_write = |other| check(&[call(0..2, Set(1), None), other], &[]).is_empty();
+
+    assert!(with_write(conflict(1..3)));
+    assert!(!with_write(conflict(3..4)));
+    assert!(with_write(call(3..4, swap(Some(1)), 1)));
+    assert!(!with_write(call(3..4, swap(None), 1)));
 }

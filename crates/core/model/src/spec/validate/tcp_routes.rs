@@ -286,11 +286,9 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         .enumerate()
         .filter(|(_, upstream)| upstream.is_tcp())
     {
-        if !spec
-            .tcp_routes
-            .iter()
-            .any(|route| route.upstreams.contains(&upstream.name))
-        {
+        let mut routes = spec.tcp_routes.iter();
+        let has_route = routes.any(|route| route.upstreams.contains(&upstream.name));
+        if !has_route && spec.users_of_media_node(&upstream.name).next().is_none() {
             let key = key("upstream", index, &upstream.name, "protocol");
             findings.add(
                 key,

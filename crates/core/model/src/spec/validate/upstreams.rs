@@ -15,6 +15,8 @@ use std::net::IpAddr;
 
 /// Maximum number of dynamic upstreams. Each can stand for 64 others.
 const DYNAMIC_MAX: usize = 100;
+/// Maximum number of media nodes of one room server.
+const MEDIA_NODES_MAX: usize = 64;
 /// Maximum length of the path of a socket (`unix(7)`).
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
@@ -65,6 +67,35 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     );
     for (index, upstream) in upstreams() {
         check_upstream(spec, index, upstream, findings);
+        check_media_nodes(spec, index, upstream, findings);
+    }
+}
+
+fn check_media_nodes(
+    spec: &ClusterSpec,
+    index: usize,
+    upstream: &UpstreamSpec,
+    findings: &mut Findings,
+) {
+    if upstream.media_nodes.is_empty() {
+        return;
+    }
+
+    let key = || key("upstream", index, &upstream.name, "media_nodes");
+    findings.count(&key(), upstream.media_nodes.len(), 1..=MEDIA_NODES_MAX);
+    if upstream.is_tcp() {
+        findings.add(key(), "a TCP upstream has no rooms", "remove the key");
+    }
+
+    for name in upstream.media_nodes.iter().take(MEDIA_NODES_MAX) {
+        let is_usable = |node: &UpstreamSpec| node.is_tcp() && !node.dynamic;
+        if !spec.upstream(name).is_some_and(is_usable) {
+            findings.add(
+                key(),
+                format!("there is no TCP upstream `{name}`"),
+                "add an [[upstream]] with `protocol = \"tcp\"` and without `dynamic`",
+            );
+        }
     }
 }
 

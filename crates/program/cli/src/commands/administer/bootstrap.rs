@@ -81,6 +81,9 @@ pub struct InitArguments {
     /// Servers of your service (upstreams) at a site; repeat for each site
     #[arg(long = "instance", value_name = "SITE=IP:PORT,...")]
     pub instances: Vec<SiteValues<SocketAddr>>,
+    /// Media nodes of edumeet 4 at a site; without a working one, the site gets no new rooms
+    #[arg(long = "media-node", value_name = "SITE=IP:PORT,...")]
+    pub media_nodes: Vec<SiteValues<SocketAddr>>,
     /// Public address that a site's instances announce for media; repeat for each site
     #[arg(long = "announce", value_name = "SITE=IP")]
     pub announced: Vec<SiteValues<IpAddr>>,
@@ -150,7 +153,7 @@ pub struct InitArguments {
     #[arg(
         long,
         value_name = "FILE",
-        conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service", "second_address", "spare_address", "turn"]
+        conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service", "second_address", "spare_address", "turn", "media_nodes"]
     )]
     pub spec: Option<PathBuf>,
     /// Your name in the first admin certificate; the cluster records it with your actions
@@ -378,6 +381,7 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
         sites: arguments.sites.clone(),
         witness: arguments.witness.clone(),
         instances: merged_by_site(&arguments.instances),
+        media_nodes: merged_by_site(&arguments.media_nodes),
         announced: arguments.announced.clone(),
         floating,
         redis: arguments.redis.clone(),

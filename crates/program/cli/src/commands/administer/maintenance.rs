@@ -2,14 +2,16 @@
 
 use super::retire::ASK_EVERY;
 use crate::commands::arguments::ReloadArguments;
-use crate::commands::connect::connect;
+use crate::commands::connect::{connect, stored_spec};
 use crate::commands::operate::maintenance_arguments::WaitArguments;
+use crate::commands::operate::media_nodes;
 use crate::commands::outcome::node_id;
 use crate::error::{CliError, Exit};
 use crate::output;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
-use twinsite_api::v1;
+use twinsite_api::{Client, v1};
+use twinsite_model::NodeId;
 use twinsite_node::tasks::Reloaded;
 
 /// `twinsite reload`.
@@ -32,10 +34,8 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
     let mut printed = None;
     loop {
         // A wait of hours must outlast an election.
-        let load = client
-            .state()
-            .await
-            .map_or(HostLoad::Unknown, |response| HostLoad::of(&response, node));
+        let load = HostLoad::ask(&client, node).await;
+        let load = load.unwrap_or(HostLoad::Unknown);
 
         let is_late = arguments
             .timeout
@@ -60,6 +60,9 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
             output::line(&format!("{name} {load}"))?;
         }
 
+        if load == HostLoad::Carries(0) {
+            warn_of_unknown_media(&client).await;
+        }
         if is_final {
             return Ok(if load == HostLoad::Carries(0) {
                 Exit::Done
@@ -68,6 +71,16 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
             });
         }
         sleep(ASK_EVERY).await;
+    }
+}
+
+async fn warn_of_unknown_media(client: &Client) {
+    let state = client.state().await.unwrap_or_default().state;
+    let state = state.unwrap_or_default();
+    if let Ok(spec) = stored_spec(&state.spec_json)
+        && let Some(warning) = media_nodes::unknown_use(&spec, &state.upstreams)
+    {
+        anstream::eprintln!("warning: {warning}");
     }
 }
 
@@ -81,10 +94,37 @@ enum HostLoad {
     /// A provider may still route the clients of this address to the host.
     Receives(String),
     Carries(u32),
+    /// A media node on the host may carry the calls of this many rooms.
+    Calls(usize),
     Unknown,
 }
 
 impl HostLoad {
+    async fn ask(client: &Client, node: u64) -> Result<Self, CliError> {
+        let response = client.state().await?;
+        let load = Self::of(&response, node);
+
+        // This program may be too old for the specification.
+        let spec = stored_spec(&response.state.unwrap_or_default().spec_json).ok();
+        let users = spec.as_ref().and_then(|spec| {
+            let host = spec.node(NodeId(node))?;
+            Some(media_nodes::users_of_host(spec, host))
+        });
+        let users = users.unwrap_or_default();
+        if load != Self::Carries(0) || users.is_empty() {
+            return Ok(load);
+        }
+
+        let mut rooms = client.pins().await?;
+        rooms.retain(|room| {
+            room.participants > 0 && users.iter().any(|it| it.stands_for(&room.upstream))
+        });
+        Ok(match rooms.len() {
+            0 => load,
+            count => Self::Calls(count),
+        })
+    }
+
     fn of(response: &v1::GetStateResponse, node: u64) -> Self {
         let ips = || response.state.iter().flat_map(|state| &state.floating_ips);
         // The former owner of a routed address serves until the provider has switched.
@@ -135,6 +175,11 @@ impl std::fmt::Display for HostLoad {
             ),
             Self::Carries(0) => write!(f, "carries no connection"),
             Self::Carries(count) => write!(f, "{}", twinsite_api::view::carrying(*count)),
+            Self::Calls(rooms) => write!(
+                f,
+                "has a media node for the calls of {rooms} rooms; `twinsite sessions move` moves \
+                 them"
+            ),
             Self::Unknown => write!(f, "does not report to a leader"),
         }
     }

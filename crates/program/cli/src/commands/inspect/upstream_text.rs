@@ -69,6 +69,8 @@ fn verdict_text(upstream: &v1::UpstreamState) -> String {
         "not primary".to_owned()
     } else if upstream.not_replica {
         "not replica".to_owned()
+    } else if upstream.lacks_media {
+        format!("{verdict}; no new rooms: no media node works")
     } else if let Some(deadline) = drain_deadline(upstream) {
         format!("{verdict}, deadline {}", format::time(deadline))
     } else {
@@ -105,6 +107,7 @@ pub(crate) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
         "address": upstream.address,
         "verdict": format::verdict(upstream.verdict()),
         "tcp": upstream.tcp,
+        "lacks_media": upstream.lacks_media,
         "not_primary": upstream.not_primary,
         "not_replica": upstream.not_replica,
         "writer_of": upstream.writer_of,

@@ -67,7 +67,9 @@ pub(super) async fn evacuate(
         .filter(|upstream| !upstream.tcp)
         .partition(|upstream| upstream.site == arguments.to.as_str());
 
-    let is_well = |upstream: &&&v1::UpstreamState| upstream.verdict() == v1::Verdict::Healthy;
+    let is_well = |upstream: &&&v1::UpstreamState| {
+        upstream.verdict() == v1::Verdict::Healthy && !upstream.lacks_media
+    };
     let spec: Option<ClusterSpec> = spec::stored_from_json(state.spec_json.as_bytes()).ok();
     let healthy = there
         .iter()

@@ -4,7 +4,7 @@
 use super::sessions::set_drains;
 use super::sessions_arguments::SessionsMoveArguments;
 use super::tcp_servers::TcpServer;
-use super::{moves, sessions_move};
+use super::{media_nodes, moves, sessions_move};
 use crate::commands::arguments::SwitchoverArguments;
 use crate::commands::connect::connect;
 use crate::commands::inspect::events::{operation_json, operation_text};
@@ -46,7 +46,7 @@ pub(crate) async fn run(arguments: &SwitchoverArguments) -> Result<Exit, CliErro
     let last_line = if let Some(to) = &arguments.common.to {
         let to = serving_site(&spec, to)?;
         steps.empty(to).await?;
-        let result = steps.report_tcp_servers(to).await?;
+        let result = steps.report_other_users(to).await?;
         format!("{result}; `twinsite switchover --return` undoes that")
     } else {
         steps.restore().await?;
@@ -184,12 +184,23 @@ impl Steps<'_> {
         Ok(())
     }
 
-    /// Notes the servers of TCP routes at the emptied sites. Returns a summary of what serves.
-    async fn report_tcp_servers(&mut self, to: &SiteName) -> Result<String, CliError> {
+    /// Notes the media nodes and the servers of TCP routes that may stay in use at the emptied
+    /// sites. Returns a summary of what serves.
+    async fn report_other_users(&mut self, to: &SiteName) -> Result<String, CliError> {
         let upstreams = state(&self.client).await?.upstreams;
+        let media = media_nodes::left_behind(self.spec, &upstreams, to);
+        for line in &media {
+            self.note(line, json!({ "media": line }))?;
+        }
+
         let servers = TcpServer::left_behind(self.spec, &upstreams, to);
-        if servers.is_empty() {
+        if servers.is_empty() && media.is_empty() {
             return Ok(format!("only {to} serves"));
+        }
+        if servers.is_empty() {
+            return Ok(format!(
+                "{to} serves, but calls may use media nodes elsewhere"
+            ));
         }
 
         for server in &servers {
@@ -325,6 +336,17 @@ impl Steps<'_> {
             return Err(CliError::Refused(format!(
                 "{to} has no healthy upstream that takes new clients; nothing was changed. See \
                  `twinsite upstream list`"
+            )));
+        }
+
+        let has_media_nodes = |upstream: &&v1::UpstreamState| {
+            let mut specs = self.spec.upstreams.iter();
+            specs.any(|it| it.stands_for(&upstream.name) && !it.media_nodes.is_empty())
+        };
+        let room_servers: Vec<_> = staying.iter().filter(has_media_nodes).collect();
+        if !room_servers.is_empty() && room_servers.iter().all(|it| it.lacks_media) {
+            return Err(CliError::Refused(format!(
+                "{to} has no working media node; nothing was changed. See `twinsite upstream list`"
             )));
         }
         Ok(leaving)

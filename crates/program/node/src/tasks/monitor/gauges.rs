@@ -273,5 +273,9 @@ fn write_redis(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
         page.counter("twinsite_redis_endpoint_unknown_total", counts.unknown);
         page.counter("twinsite_redis_endpoint_repeated_total", counts.repeated);
         page.counter("twinsite_redis_endpoint_stale_total", counts.stale);
+        page.counter(
+            "twinsite_redis_endpoint_subscription_gaps_total",
+            counts.subscription_gaps,
+        );
     }
 }

@@ -107,9 +107,11 @@ impl RoutingTable {
         let before = &*self.state;
         let names = changed_keys(&before.verdicts, &state.verdicts)
             .chain(changed_keys(&before.drains, &state.drains));
-        for upstream in names.filter_map(|name| self.upstream(name)) {
-            let from = before.verdict(&upstream.name);
-            let to = state.verdict(&upstream.name);
+        let changed = names.filter_map(|name| self.upstream(name));
+        let indices = changed.flat_map(|it| it.media_users.iter().copied().chain([it.index]));
+        for upstream in indices.map(|index| &self.upstreams[index]) {
+            let from = upstream.verdict(before);
+            let to = upstream.verdict(state);
 
             // A changed record can leave the verdict equal, as when an unhealthy upstream is
             // drained. A name comes twice if both its verdict and its drain have changed.
@@ -151,10 +153,12 @@ impl RoutingTable {
             .map(|it| (it.name.clone(), it.index))
             .collect();
 
-        let verdicts: Vec<_> = upstreams
-            .iter()
-            .map(|upstream| state.verdict(&upstream.name))
-            .collect();
+        for (user, of) in spec.upstreams.iter().enumerate() {
+            for node in of.media_nodes.iter().filter_map(|name| index.get(name)) {
+                upstreams[*node].media_users.push(user);
+            }
+        }
+        let verdicts: Vec<_> = upstreams.iter().map(|it| it.verdict(state)).collect();
 
         // Routes with the same list of upstreams share one set. An empty list means all HTTP
         // upstreams.
@@ -280,6 +284,8 @@ impl RoutingTable {
             }),
             // A database behind a `primary_only` route keeps its clients only while it is primary.
             may_be_replica: of.is_tcp() && spec.may_be_replica(&of.name),
+            media_nodes: of.media_nodes.clone(),
+            media_users: Vec::new(),
             sets: Vec::new(),
             load: same_server(&of.name)
                 .map(|former| Arc::clone(&former.load))
@@ -418,6 +424,27 @@ mod tests {
         assert_eq!(tiers(&table, 1), [[2, 0]]);
     }
 
+    #[test]
+    fn a_room_server_without_media_keeps_its_rooms_and_comes_last() {
+        let mut state = state(5, &[&[0, 1]]);
+        let spec = Arc::make_mut(state.spec.as_mut().unwrap());
+        spec.upstreams[0].media_nodes = vec![name(2), name(4)];
+        spec.upstreams[1].media_nodes = vec![name(3)];
+        (0..5).for_each(|number| set_verdict(&mut state, number, Verdict::Healthy));
+
+        // One working media node is enough. Without any, a room still has its chat.
+        let mut table = build(&state);
+        for (lost, order) in [(2, [0, 1]), (4, [1, 0]), (3, [0, 1])] {
+            set_verdict(&mut state, lost, Verdict::Unhealthy);
+            table = table.updated(&state, &TableStats::default()).table;
+
+            let route = &table.routes[0];
+            let tiers = table.tiers(&route.selection, None);
+            assert_eq!(tiers.flatten().copied().collect::<Vec<_>>(), order);
+            assert!(table.keeps_rooms(route, &table.upstreams[0]));
+        }
+    }
+
     proptest! {
         // Each case builds many tables.
         #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases.div_ceil(4)))]
@@ -428,6 +455,7 @@ mod tests {
                 prop::collection::vec(prop::collection::vec((0..6_usize, 0..5_u8), 1..6), 1..20),
         ) {
             let mut state = state(6, &[&[], &[4, 0, 2, 1], &[5]]);
+            Arc::make_mut(state.spec.as_mut().unwrap()).upstreams[0].media_nodes = vec![name(3)];
             let mut table = build(&state);
             for batch in batches {
                 for (number, change) in batch {
