@@ -10,6 +10,11 @@ use openraft::Instant;
 use std::time::Duration;
 use twinsite_model::{DisabledRule, Timing};
 
+/// Number of heartbeats in a row that a distant voter may miss before its leader falls silent.
+/// Without a spare voter, a loss of 2 % takes two in a row about once a minute. The quiet period
+/// would then end the owner's lease, which the next heartbeat could have saved.
+const LOST_HEARTBEATS: u32 = 3;
+
 /// Tracks when a quorum last confirmed this node as the leader.
 pub(crate) struct QuietPeriods<Time> {
     /// `None` while this node does not lead.
@@ -54,7 +59,7 @@ impl<Time: Instant> QuietPeriods<Time> {
         let Some(confirmation) = confirmation.filter(|known| known.term == term) else {
             return false;
         };
-        let patience = confirmation.election_max + lost_heartbeat;
+        let patience = confirmation.election_max + LOST_HEARTBEATS * lost_heartbeat;
         let Some(overdue) = confirmation.at.elapsed().checked_sub(patience) else {
             return false;
         };

@@ -359,6 +359,26 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_without_a_spare_voter_outlasts_a_few_lost_heartbeats() {
+        let profile = Profile::Region;
+        let heartbeat = twinsite_model::Timing::of(profile).heartbeat;
+        let case = Case {
+            profile,
+            round_trip: heartbeat.saturating_sub(NEAR),
+            has_lossy_network: true,
+            impairments: vec![(2, Impairment::PowerLoss)],
+            ..Case::healthy(THREE_VOTERS)
+        };
+
+        for seed in 1..=30 {
+            let report = case.execute(&Run::of(seed));
+            assert_eq!(report.violation, None, "seed {seed}");
+            let disconnections = report.counts["disconnections that were allowed"];
+            assert_eq!(disconnections, 0, "seed {seed}");
+        }
+    }
+
+    #[test]
     fn a_distant_or_slow_leader_disconnects_no_client() {
         let ms = Duration::from_millis;
         for impairment in [
