@@ -38,9 +38,13 @@ use crate::document::Document;
 use diagnostics::Diagnostics;
 use site::Sites;
 use std::collections::BTreeMap;
+use twinsite_model::spec::validate::ROUTES_MAX;
 use twinsite_model::spec::{
     AcmeSpec, CertificateSpec, Cidr, HealthSpec, RouteSpec, Scheme, UpstreamSpec,
 };
+
+/// Maximum number of site blocks. Equal sites can share a route, so it exceeds the limit on routes.
+const SITES_MAX: usize = 4 * ROUTES_MAX;
 
 /// The cluster settings that a Caddyfile translates to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -74,6 +78,17 @@ pub fn adapt(
 ) -> Result<AdaptedConfig, Vec<AdaptError>> {
     let mut notes = Diagnostics::default();
     let options = options::read(&document.options, adapt_options, &mut notes);
+
+    // The translation compares all sites with each other, so it must not begin with too many.
+    let beyond_limit = document.sites.get(SITES_MAX);
+    if let Some(address) = beyond_limit.and_then(|site| site.addresses.first()) {
+        let what = format!("there are more than {SITES_MAX} sites");
+        let remedy =
+            format!("give similar sites one block; a cluster has at most {ROUTES_MAX} routes");
+        notes.error::<()>(&address.place, what, remedy);
+        return Err(notes.into_parts().0);
+    }
+
     let mut backends = proxy::Backends::default();
     let sites = Sites::read(document, &options, &mut backends, &mut notes);
     let mut health = backends.health.spec();

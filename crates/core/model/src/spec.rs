@@ -58,7 +58,7 @@ pub use routes::path::{
 };
 pub use routes::pattern::{Pattern, PatternError};
 pub use routes::regex::{RegexError, RegexPattern};
-pub use routes::rewrite::{RewriteAction, RewriteSpec};
+pub use routes::rewrite::{RewriteAction, RewriteSpec, STRIPS_UNDONE_MAX};
 pub use routes::route::{
     Balance, Compression, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky,
 };
@@ -178,8 +178,7 @@ impl ClusterSpec {
     /// Each format includes all earlier ones. The checks therefore run from the newest format to
     /// the oldest, and the first match covers every other setting.
     pub(crate) fn required_format(&self) -> Format {
-        let has_media_nodes = self.upstreams.iter().any(|it| !it.media_nodes.is_empty());
-        if has_media_nodes || self.floating_ips.iter().any(FloatingIpSpec::is_spare) {
+        if self.is_of_format_19() {
             Format::MOVE_RESULTS
         } else if self.is_of_format_18() {
             Format::ROUTE_OUTAGES
@@ -223,6 +222,18 @@ impl ClusterSpec {
         } else {
             Format::FIRST
         }
+    }
+
+    fn is_of_format_19(&self) -> bool {
+        let web = self.routes.iter().map(|route| route.connect_timeout);
+        let tcp = self.tcp_routes.iter().map(|route| route.connect_timeout);
+        let mut connect_timeouts = web.chain(tcp);
+        let has_new_key =
+            |it: &UpstreamSpec| !it.media_nodes.is_empty() || it.health.contains.is_some();
+
+        self.floating_ips.iter().any(FloatingIpSpec::is_spare)
+            || self.upstreams.iter().any(has_new_key)
+            || connect_timeouts.any(|timeout| timeout.0.as_millis() > 60_000)
     }
 
     /// Whether it uses a setting of [`Format::ROUTE_OUTAGES`].

@@ -311,6 +311,13 @@ pub(crate) fn judge_response(
         return Err(format!("answers {} at {}", answer.status, settings.path()));
     }
 
+    if let Some(wanted) = &settings.contains
+        && !String::from_utf8_lossy(&answer.body).contains(wanted)
+    {
+        let wanted = twinsite_diagnostics::one_line(wanted);
+        return Err(format!("answers without `{wanted}` at {}", settings.path()));
+    }
+
     let text = answer
         .body
         .strip_prefix("\u{feff}".as_bytes())

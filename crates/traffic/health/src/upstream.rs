@@ -15,7 +15,8 @@ use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{HealthSpec, HumanDuration, ProbeOverrides, UpstreamSpec};
 use twinsite_model::{SharedMap, UpstreamName};
 
-/// While the status is unknown or in doubt, probes run this many times faster.
+/// While the status is unknown or in doubt, probes run this many times faster, unless they are
+/// [patient](Probe::is_patient).
 const DOUBT_FACTOR: u32 = 4;
 /// Time for which an acknowledgement shows that an upstream lives. Keep-alives ask for one each
 /// second.
@@ -90,10 +91,12 @@ pub struct FailureStreak {
     pub is_denied: bool,
     /// Whether the newest failure is a denial.
     pub ends_with_denial: bool,
+    /// Time after the first failure for which the settings ask to keep a running upstream.
+    pub patience: Duration,
 }
 
 impl FailureStreak {
-    fn extend(before: Option<Self>, failure: &Failure, fall: u32) -> Self {
+    fn extend(before: Option<Self>, failure: &Failure, fall: u32, patience: Duration) -> Self {
         let denials = before
             .map_or(0, |it| it.denials)
             .saturating_add(failure.is_denial.into());
@@ -102,6 +105,7 @@ impl FailureStreak {
             denials,
             is_denied: denials >= fall,
             ends_with_denial: failure.is_denial,
+            patience,
         }
     }
 }
@@ -244,6 +248,8 @@ impl UpstreamProbes {
                     &health,
                 ),
                 health: Arc::clone(&health),
+                is_patient: target.overrides.interval.is_some()
+                    || common.interval.0 > HealthSpec::default().interval.0,
                 shared: Arc::clone(&self.shared),
                 signals: Arc::clone(&signals),
                 random: fastrand::Rng::with_seed(self.seed ^ name_number(&target.name)),
@@ -364,6 +370,9 @@ struct Probe {
     name: UpstreamName,
     checker: Checker,
     health: Arc<HealthSpec>,
+    /// Whether a running upstream gets whole intervals for its `fall` failures, as with HAProxy. An
+    /// operator asks for that with an upstream's own interval, or with a long common one.
+    is_patient: bool,
     shared: Arc<ProberState>,
     signals: Arc<Signals>,
     random: fastrand::Rng,
@@ -461,6 +470,11 @@ impl Probe {
             acknowledged_at.is_some_and(|at| at.elapsed() < ACKNOWLEDGEMENT_AGE_MAX),
         );
 
+        let is_running = outcome.as_ref().is_err_and(|failure| !failure.is_gone());
+        if self.is_patient && is_running && history.judge.healthy() == Some(true) {
+            return sleep_until(began + self.interval()).await;
+        }
+
         let pause = self
             .pause(history.judge.in_doubt())
             .saturating_sub(began.elapsed());
@@ -504,10 +518,9 @@ impl Probe {
         let changed = judge.record(outcome.is_ok(), self.health.rise, self.health.fall);
         let outcome = busy.as_ref().unwrap_or(outcome);
         history.note_failure(outcome);
-        history.streak = outcome
-            .as_ref()
-            .err()
-            .map(|failure| FailureStreak::extend(history.streak, failure, self.health.fall));
+        history.streak = outcome.as_ref().err().map(|failure| {
+            FailureStreak::extend(history.streak, failure, self.health.fall, self.patience())
+        });
 
         if let Some(healthy) = history.judge.healthy() {
             let gone = history.gone_streak >= self.health.fall && busy.is_none();
@@ -599,6 +612,15 @@ impl Probe {
         let earliest = Instant::now() + self.interval() / DOUBT_FACTOR / 2;
         self.signals.suspect.notified().await;
         sleep_until(earliest).await;
+    }
+
+    fn patience(&self) -> Duration {
+        let intervals = if self.is_patient {
+            self.health.fall.saturating_sub(1)
+        } else {
+            0
+        };
+        self.interval() * intervals
     }
 
     fn interval(&self) -> Duration {

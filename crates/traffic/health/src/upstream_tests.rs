@@ -698,3 +698,29 @@ async fn the_full_queue_of_a_unix_socket_is_late() {
         "{status:?}"
     );
 }
+
+#[tokio::test]
+async fn a_probe_can_expect_a_text() {
+    for (body, is_healthy) in [("all Healthy", true), ("Unhealthy", false)] {
+        let server = Server::start(move |_| answer("200 OK", "", body)).await;
+        let mut target = target(&server.address);
+        target.overrides.contains = Some("Healthy".to_owned());
+        assert_eq!(opinion_of_target(target).await.healthy, is_healthy);
+    }
+}
+
+#[tokio::test]
+async fn an_own_interval_also_holds_between_failures() {
+    let interval = Duration::from_millis(400);
+    let status = |number| if number < 2 { "200 OK" } else { "503 No" };
+    let server = Server::start(move |number| answer(status(number), "", "")).await;
+    let mut target = target(&server.address);
+    target.overrides.interval = Some(HumanDuration(interval));
+
+    let probes = UpstreamProbes::start(DialMap::default(), 1);
+    probes.configure(&quick(), vec![target]);
+    let mut opinions = probes.opinions();
+    let failed = opinions.wait_for(|all| all.get(&name()).is_some_and(|it| !it.healthy));
+    let failed = tokio::time::timeout(SOON, failed).await.unwrap().unwrap();
+    assert!(failed[&name()].failure.unwrap().detection >= 2 * interval);
+}

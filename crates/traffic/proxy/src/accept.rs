@@ -10,7 +10,7 @@ pub(crate) mod connection;
 pub(crate) mod connection_tracker;
 pub(crate) mod fair_share;
 pub(crate) mod group;
-mod handshake;
+pub(crate) mod handshake;
 pub(crate) mod http1_client_io;
 pub(crate) mod http2;
 pub(crate) mod last_clients;

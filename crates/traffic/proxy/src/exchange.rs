@@ -6,6 +6,7 @@
 
 pub(crate) mod headers;
 pub(crate) mod http1;
+pub(crate) mod login;
 pub(crate) mod pool;
 pub(crate) mod retries;
 mod sending;
@@ -30,7 +31,7 @@ use crate::runtime::context::Core;
 use crate::tunnel::Tunnel;
 use crate::tunnel::upgrade::UpgradeKind;
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http1::{ProtocolViolation, UpstreamError};
 use hyper::upgrade::OnUpgrade;
 use pool::{Connection, Sender};
@@ -48,6 +49,8 @@ use upload::RequestBody;
 use upstream_headers::UpstreamHeaders;
 use waiting::AbandonGuard;
 
+/// An upstream's request to serve another path instead, which only nginx follows.
+static ACCEL_REDIRECT: HeaderName = HeaderName::from_static("x-accel-redirect");
 /// Maximum number of upstreams that one request tries.
 const ATTEMPTS_MAX: usize = 3;
 /// Time that a request waits for its room to move if the room's upstream is unreachable. It covers
@@ -63,6 +66,8 @@ pub(crate) struct UpstreamRequest {
     /// `None` if there is no body, or if it is being sent.
     pub(crate) body: Option<RequestBody>,
     pub(crate) has_body: bool,
+    /// Whether it has a step of a [`login`].
+    pub(crate) has_login: bool,
     /// Yields the client's connection after an upgrade. It is set until the tunnel takes it.
     pub(crate) client_upgrade: Option<OnUpgrade>,
     pub(crate) upgrade: Option<UpgradeKind>,
@@ -110,6 +115,8 @@ enum UpstreamResult {
 enum AttemptError {
     /// Another upstream can be tried, because the request was not sent or is repeatable.
     Unreached,
+    /// The same, after the connect timeout. One lost packet can be the cause.
+    Unconnected,
     /// This host lacks a port or a descriptor, which is no failure of the upstream.
     Shortage(LocalShortage),
     /// The upstream may have acted on the request.
@@ -125,7 +132,7 @@ impl AttemptError {
     fn into_final_error(self) -> Option<RequestError> {
         match self {
             // Even a shortage of local ports concerns only one upstream's address.
-            Self::Unreached | Self::Shortage(_) => None,
+            Self::Unreached | Self::Unconnected | Self::Shortage(_) => None,
             Self::MaybeExecuted(problem) | Self::Client(problem) => Some(problem),
             Self::GivenUp => Some(RequestError::RoomUnavailable),
         }
@@ -204,6 +211,7 @@ impl Exchange {
                 {
                     finish.core.outcomes.record(key, outcome);
                 }
+                problem.record(finish.context.client.ip());
                 guards.log_error(&problem);
 
                 // A browser gets an HTML page that reloads itself after a server's error. The
@@ -245,7 +253,8 @@ impl Exchange {
     }
 
     /// Tries up to `ATTEMPTS_MAX` upstreams in turn, until one responds or a retry is unsafe or
-    /// exceeds the budget. A response with an error status is not retried.
+    /// exceeds the budget. A response with an error status is not retried. The last upstream gets
+    /// a second attempt after a connect timeout.
     ///
     /// `table` is the request's own, or the newer one from `table_for_retry`.
     async fn try_upstreams(
@@ -259,7 +268,7 @@ impl Exchange {
         let mut pinned = match (self.request.room, &self.request.affinity) {
             (Some(room), _) => Some(Box::pin(self.upstream_of_room(table, route, room)).await?),
             (None, Some(affinity)) => Box::pin(affinity.upstream(&core, table, route)).await,
-            (None, None) => None,
+            (None, None) => self.upstream_of_login(table, route),
         };
 
         // Each request adds a fraction of a retry to the core's budget, and each retry withdraws a
@@ -275,15 +284,11 @@ impl Exchange {
             self.began
         };
 
-        while tried.len() < ATTEMPTS_MAX {
-            let upstream = if let Some(pinned) = pinned.take() {
-                pinned
-            } else if self.request.room.is_some() {
-                // A room lives on one upstream. Trying another would split it.
-                return Err(RequestError::RoomUnavailable);
-            } else {
-                self.choose_upstream(table, route, &tried)?
-            };
+        let mut may_have_lost_packet = None;
+        loop {
+            let next = self.next_upstream(table, route, pinned.take(), &tried);
+            let last = may_have_lost_packet.take();
+            let upstream = next.or_else(|problem| last.ok_or(problem))?;
             self.begin_attempt(route, upstream);
 
             // Only an upstream with `connections_max` has slots.
@@ -310,6 +315,12 @@ impl Exchange {
                 },
                 Err(error) => {
                     self.count_failed_attempt(&error, upstream);
+                    let is_first_timeout = matches!(error, AttemptError::Unconnected)
+                        && !tried.contains(&upstream.name);
+                    if is_first_timeout && !upstream.load.is_lost() {
+                        may_have_lost_packet = Some(upstream);
+                    }
+
                     if let Some(problem) = error.into_final_error() {
                         return Err(problem);
                     }
@@ -320,8 +331,24 @@ impl Exchange {
             tried.push(upstream.name.clone());
             asked_at = Instant::now();
         }
+    }
 
-        Err(RequestError::Unreachable)
+    /// Returns the `pinned` upstream, or else one that the request has not tried.
+    #[inline]
+    fn next_upstream<'t>(
+        &self,
+        table: &'t RoutingTable,
+        route: &'t Route,
+        pinned: Option<&'t Upstream>,
+        tried: &[UpstreamName],
+    ) -> Result<&'t Upstream, RequestError> {
+        match pinned {
+            _ if tried.len() >= ATTEMPTS_MAX => Err(RequestError::Unreachable),
+            Some(pinned) => Ok(pinned),
+            // A room lives on one upstream. Trying another would split it.
+            None if self.request.room.is_some() => Err(RequestError::RoomUnavailable),
+            None => self.choose_upstream(table, route, tried),
+        }
     }
 
     /// Makes the client's next request find this upstream, if the route has affinity. That takes a
@@ -347,7 +374,9 @@ impl Exchange {
     /// Counts a failed attempt. Only the upstream's own failures count towards its ejection.
     fn count_failed_attempt(&self, error: &AttemptError, upstream: &Upstream) {
         match error {
-            AttemptError::Unreached | AttemptError::MaybeExecuted(_) => {
+            AttemptError::Unreached
+            | AttemptError::Unconnected
+            | AttemptError::MaybeExecuted(_) => {
                 self.record_failure(upstream);
             }
             AttemptError::Shortage(LocalShortage::Ports) => {
@@ -474,6 +503,7 @@ impl Exchange {
             let is_unreachable = matches!(
                 answered,
                 Err(AttemptError::Unreached
+                    | AttemptError::Unconnected
                     | AttemptError::MaybeExecuted(RequestError::Unreachable))
             );
 
@@ -528,6 +558,8 @@ impl Exchange {
                     self.table.limits.head_bytes_max,
                 ))
                 .await
+            } else if let Some(own) = self.connection_of_login(upstream) {
+                Ok(own)
             } else {
                 // The pool takes `asked_at` as the present time, to discard connections that have
                 // been idle for too long.
@@ -548,9 +580,11 @@ impl Exchange {
                         %error,
                         "upstream connection failed"
                     );
-                    return Err(error
-                        .shortage()
-                        .map_or(AttemptError::Unreached, AttemptError::Shortage));
+                    return Err(match error.shortage() {
+                        Some(shortage) => AttemptError::Shortage(shortage),
+                        None if error.is_timeout() => AttemptError::Unconnected,
+                        None => AttemptError::Unreached,
+                    });
                 }
             };
 
@@ -646,6 +680,9 @@ impl Exchange {
         let status = answered.response.status();
         self.count_response(route, upstream, status, asked_at);
 
+        if answered.response.headers().contains_key(&ACCEL_REDIRECT) && !self.is_behind_proxy() {
+            return Err(reject_response(upstream, ProtocolViolation::AccelRedirect));
+        }
         if status != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(UpstreamResult::Answered(answered));
         }
@@ -699,6 +736,13 @@ impl Exchange {
             response,
             from: UpstreamBody::Http1(None),
         }))
+    }
+
+    /// Whether the request came from a trusted proxy, which may be an nginx.
+    fn is_behind_proxy(&self) -> bool {
+        let peer = self.finish.context.client.ip().to_canonical();
+        let mut trusted = self.table.limits.trusted_proxies.iter();
+        trusted.any(|prefix| prefix.contains(peer))
     }
 
     /// Counts a response head in the upstream's statistics, and for or against its ejection.

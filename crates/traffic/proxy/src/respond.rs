@@ -2,6 +2,7 @@
 
 pub(crate) mod blocking_task;
 pub(crate) mod body;
+mod caching;
 pub(crate) mod compress;
 pub(crate) mod direct_response;
 pub(crate) mod error_page;

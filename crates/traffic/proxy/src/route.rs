@@ -11,6 +11,7 @@ mod misdirected;
 mod path_readings;
 mod request_checks;
 pub(crate) mod rewrite;
+mod rewrite_sources;
 pub(crate) mod route_options;
 mod route_patterns;
 pub(crate) mod table;

@@ -18,6 +18,7 @@ use crate::accept::http1_client_io::Http1ClientIo;
 use crate::balance::live_rooms::{CloseReason, LiveRoom};
 use crate::closing::Work;
 use crate::exchange::http1::Http1Connection;
+use crate::observe::guards::Guard;
 use crate::observe::outcomes::TunnelClient;
 use crate::respond::finish::ResponseFinalizer;
 use crate::route::table::{Session, Upstream, UpstreamGuard};
@@ -310,6 +311,10 @@ impl Tunnel {
                 // The channel also signals when health probes begin or cease to fail at connecting.
                 // Meanwhile, TCP keep-alives on this socket tell a busy upstream from a dead one.
                 Event::Upstream => copy.load.loss.follow_doubt(&copy.upstream),
+                Event::Ended(EndReason::Evicted) => {
+                    Guard::Evicted.record(None);
+                    return EndReason::Evicted;
+                }
                 Event::Ended(ended) => return ended,
                 // Traffic does not reset the timer, so both deadlines are checked again.
                 Event::Timer => {
@@ -317,6 +322,7 @@ impl Tunnel {
                         return EndReason::Moved;
                     }
                     if coarse_now() >= copy.active + self.idle_timeout {
+                        Guard::IdleTunnel.record(None);
                         return EndReason::Idle;
                     }
                 }

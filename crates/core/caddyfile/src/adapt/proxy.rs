@@ -364,8 +364,8 @@ impl<'d> ProxyParser<'d> {
             }
             name if name.starts_with("health_") || name.starts_with("unhealthy_") => {
                 let remedy = "use health_uri, health_interval, health_timeout, health_status, \
-                     health_passes, health_fails, health_port, health_headers, max_fails, \
-                     fail_duration, unhealthy_status and unhealthy_latency";
+                     health_passes, health_fails, health_port, health_headers, health_body, \
+                     max_fails, fail_duration, unhealthy_status and unhealthy_latency";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             _ => {

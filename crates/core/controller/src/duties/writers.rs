@@ -1,9 +1,12 @@
 //! Chooses the writer of each route with `primary_only`.
 //!
 //! A choice stays until its server is unfit and another server is fit. Each node's own probes keep
-//! the clients from an unfit writer meanwhile.
+//! the clients from an unfit writer meanwhile. Routes to the same servers share their writer.
+
+mod servers;
 
 use crate::evidence::view::View;
+use servers::Servers;
 use twinsite_model::spec::TcpRouteSpec;
 use twinsite_model::state::writer::{WRITER_PERMIT, Writer};
 use twinsite_model::{Command, DisabledRule, Format, NodeId, RouteName, UpstreamName, Verdict};
@@ -17,12 +20,15 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<Command> {
         return Vec::new();
     }
 
+    let servers = Servers::of(view);
     let routes = view.spec.primary_routes();
-    routes.filter_map(|route| command(view, route)).collect()
+    routes
+        .filter_map(|route| command(view, &servers, route))
+        .collect()
 }
 
-fn command(view: &View<'_>, route: &TcpRouteSpec) -> Option<Command> {
-    if let Some(upstream) = successor(view, route) {
+fn command(view: &View<'_>, servers: &Servers<'_>, route: &TcpRouteSpec) -> Option<Command> {
+    if let Some(upstream) = successor(view, servers, route) {
         return Some(Command::ChooseWriter {
             route: route.name.clone(),
             upstream: upstream.clone(),
@@ -38,11 +44,18 @@ fn command(view: &View<'_>, route: &TcpRouteSpec) -> Option<Command> {
 }
 
 /// Returns the server that must become the writer, if there is one.
-fn successor<'a>(view: &View<'_>, route: &'a TcpRouteSpec) -> Option<&'a UpstreamName> {
+fn successor<'a>(
+    view: &View<'_>,
+    servers: &Servers<'_>,
+    route: &'a TcpRouteSpec,
+) -> Option<&'a UpstreamName> {
     let state = view.state;
 
     // Two routes to the same servers share their writer. Otherwise the written order decides.
-    let is_writer = |name: &UpstreamName| state.writers.values().any(|it| it.upstream == *name);
+    let is_writer = |name: &UpstreamName| {
+        let mut writers = state.writers.values();
+        writers.any(|it| servers.are_same(&it.upstream, name))
+    };
     let best = |verdict| {
         let fit = route
             .upstreams
@@ -58,6 +71,7 @@ fn successor<'a>(view: &View<'_>, route: &'a TcpRouteSpec) -> Option<&'a Upstrea
     let may_replace = is_drained || !view.spec.policy.observe_only;
 
     match writer.map(|name| state.verdict(name)) {
+        Some(Verdict::Healthy) if may_replace => shared_writer(view, servers, route),
         Some(Verdict::Healthy | Verdict::Unknown) => None,
         Some(Verdict::Draining) => best(Verdict::Healthy),
         Some(Verdict::Unhealthy) if !may_replace => None,
@@ -65,6 +79,36 @@ fn successor<'a>(view: &View<'_>, route: &'a TcpRouteSpec) -> Option<&'a Upstrea
         Some(Verdict::Unhealthy) => any_passing(),
         None => any_passing().filter(|name| !awaits_earlier_verdict(view, route, name)),
     }
+}
+
+/// Returns the writer that a route with a healthy one must take over from another route to the same
+/// servers. The later choice gives way, unless the other route cannot use this route's server.
+fn shared_writer<'a>(
+    view: &View<'_>,
+    servers: &Servers<'_>,
+    route: &'a TcpRouteSpec,
+) -> Option<&'a UpstreamName> {
+    let state = view.state;
+    let own = state.writers.get(&route.name)?;
+
+    view.spec.primary_routes().find_map(|other| {
+        let theirs = state.writers.get(&other.name)?;
+        if servers.are_same(&own.upstream, &theirs.upstream) {
+            return None;
+        }
+
+        let theirs_here = servers.name_in(route, &theirs.upstream)?;
+        let own_there = servers.name_in(other, &own.upstream)?;
+        let is_healthy = |name| state.verdict(name) == Verdict::Healthy;
+        let may_follow_us = match state.verdict(own_there) {
+            Verdict::Healthy | Verdict::Unknown => true,
+            Verdict::Draining | Verdict::Unhealthy => false,
+        };
+
+        let gives_way = theirs.chosen < own.chosen || !may_follow_us;
+        let is_usable = is_healthy(theirs_here) && is_healthy(&theirs.upstream);
+        (gives_way && is_usable).then_some(theirs_here)
+    })
 }
 
 /// Whether an unhealthy writer stays for now, because an address should move to its site.

@@ -33,7 +33,7 @@ pub(crate) fn state_with_move_results() -> State {
     state
 }
 
-pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 6] {
+pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 8] {
     let record = |took, failure| Command::RecordMoveResult {
         ip: spec().floating_ips[0].name.clone(),
         node: NodeId(3),
@@ -69,7 +69,24 @@ pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 6] {
     node.protocol = UpstreamProtocol::Tcp;
     with_media.upstreams.push(node);
 
+    let mut with_text = spec();
+    with_text.upstreams[0].health.contains = Some("Healthy".to_owned());
+    let mut with_patience = spec();
+    with_patience.routes[0].connect_timeout.0 = Duration::from_secs(300);
+
     [
+        (
+            "apply-spec-with-probe-text",
+            Command::ApplySpec {
+                spec: with_text.into(),
+            },
+        ),
+        (
+            "apply-spec-with-long-connect-timeout",
+            Command::ApplySpec {
+                spec: with_patience.into(),
+            },
+        ),
         (
             "apply-spec-with-media-nodes",
             Command::ApplySpec {

@@ -97,6 +97,9 @@ pub struct ProbeOverrides {
     /// Status codes that count as healthy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub status: Vec<u16>,
+    /// Text that the body of the response must contain, in the same case. The probe must be of the kind `http`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub contains: Option<String>,
     /// Interval between probes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub interval: Option<HumanDuration>,
@@ -136,6 +139,8 @@ pub struct ProbeSettings {
     pub port: Option<u16>,
     /// Protocol, if it is not the upstream's own.
     pub protocol: Option<UpstreamProtocol>,
+    /// Text that the body must contain.
+    pub contains: Option<String>,
     path: Option<String>,
     status: Vec<u16>,
 }
@@ -212,6 +217,7 @@ impl HealthSpec {
             host: own.host.as_ref().or(self.host.as_ref()).cloned(),
             port: own.port.or(self.port),
             protocol: own.protocol,
+            contains: own.contains.clone(),
             path: own.path.as_ref().or(common_path).cloned(),
             status: if inherits && own.status.is_empty() {
                 &self.status

@@ -3,6 +3,7 @@
 mod acme;
 mod basic_auth;
 mod certificates;
+mod closed_paths;
 mod conditions;
 mod entrances;
 mod error_pages;
@@ -92,6 +93,7 @@ pub fn warnings(spec: &ClusterSpec) -> Vec<Finding> {
     upstreams::warn(spec, &mut findings);
     media::warn(spec, &mut findings);
     routes::warn(spec, &mut findings);
+    closed_paths::warn(spec, &mut findings);
     tcp_routes::warn(spec, &mut findings);
     policies::warn(spec, &mut findings);
     redis::warn(spec, &mut findings);

@@ -7,6 +7,7 @@
 
 use super::fair_share::{Applicant, ClientKey, FairShare, SharePermit};
 use super::port_role::Service;
+use crate::observe::guards::Guard;
 use crate::observe::overload::{Limit, OverloadRecord};
 use crate::runtime::descriptors::Descriptors;
 use crate::runtime::memory::MemoryLedger;
@@ -140,6 +141,7 @@ impl Admission {
             Some(permit) => permit,
             None => {
                 self.record_refusal(configured_max, by_specification);
+                Guard::NodeFull.record(Some(peer));
                 if !allows_overload_response {
                     return None;
                 }

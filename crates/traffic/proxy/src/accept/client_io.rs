@@ -4,6 +4,7 @@ use super::client_socket::ClientSocket;
 use super::group::{CloseMode, Group, Phase};
 use super::outbox::Outbox;
 use super::read_ahead::{DOWNLOAD_READ_BYTES, READ_BYTES, read_some};
+use crate::observe::guards::Guard;
 use crate::runtime::memory::{Charge, MemoryAccount};
 use bytes::Bytes;
 use std::future::poll_fn;
@@ -15,7 +16,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// Interval at which a closing connection checks whether a handover has bound its socket.
 const BIND_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -201,9 +202,37 @@ impl ClientTimeouts {
         self.stalled_since.load(Ordering::Relaxed) != NOT_STALLED
     }
 
-    pub(crate) fn has_expired(&self) -> bool {
-        self.deadline()
-            .is_some_and(|deadline| self.created_at.elapsed() >= deadline)
+    /// Returns the timeout that has expired, if any.
+    pub(crate) fn expired(&self) -> Option<Guard> {
+        let deadline = self.deadline()?;
+        let guard = if self.is_stalled() {
+            Guard::StalledClient
+        } else if self.is_idle() {
+            Guard::KeepAliveTimeout
+        } else {
+            Guard::HeadTimeout
+        };
+        (self.created_at.elapsed() >= deadline).then_some(guard)
+    }
+
+    /// Completes when a timeout has expired.
+    pub(crate) async fn expiry(&self) -> Guard {
+        loop {
+            sleep_until(self.next_check()).await;
+            if let Some(guard) = self.expired() {
+                return guard;
+            }
+        }
+    }
+
+    /// Stops the head timeout of a new connection while the proxy keeps its client waiting.
+    pub(crate) async fn without_head_timeout<F: Future>(&self, wait: F) -> F::Output {
+        let began = self.created_at.elapsed();
+        self.set(KIND_BUSY, began);
+        let output = wait.await;
+
+        self.set(KIND_HEAD, self.created_at.elapsed().saturating_sub(began));
+        output
     }
 
     /// Returns the time of the next check: the current deadline, or the earliest deadline that
@@ -277,6 +306,14 @@ impl ClientIo {
             }
         }
         Ok(self.unread.starts_with(start))
+    }
+
+    /// Completes when the client has sent something, or has left. It consumes nothing.
+    pub(crate) async fn first_bytes(&mut self) -> io::Result<()> {
+        if self.unread.is_empty() {
+            self.read_ahead().await?;
+        }
+        Ok(())
     }
 
     /// Returns the next bytes without consuming them; none at the end of the input.
@@ -457,6 +494,18 @@ mod tests {
             20
         );
         assert_eq!(delay_ms(true, |_, _| {}).await, 1_000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_a_turn_does_not_count_towards_the_head_timeout() {
+        let seconds = Duration::from_secs;
+        let timeouts = ClientTimeouts::new(seconds(10), seconds(60), seconds(60));
+        let began = Instant::now();
+
+        sleep(seconds(4)).await;
+        let wait = timeouts.without_head_timeout(sleep(seconds(30)));
+        let (guard, ()) = tokio::join!(timeouts.expiry(), wait);
+        assert_eq!((guard, began.elapsed()), (Guard::HeadTimeout, seconds(40)));
     }
 
     #[tokio::test]

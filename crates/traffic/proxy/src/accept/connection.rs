@@ -2,17 +2,18 @@
 
 use super::admission::Admission;
 use super::client_body::ClientBody;
-use super::client_io::{ClientIo, ClientTimeouts};
+use super::client_io::ClientIo;
 use super::client_socket::FloatingSocket;
-use super::fair_share::{ClientKey, SharePermit};
+use super::fair_share::ClientKey;
 use super::group::{CLOSE_GRACE_PERIOD, CloseMode, Group, Phase, cut_off, is_closed};
 use super::handshake::{NegotiatedConnection, Protocol, handshake};
 use super::http1_client_io::Http1ClientIo;
 use super::http2::Http2Server;
-use super::listeners::Endpoints;
+use super::listeners::{Endpoints, watch_http2_client};
 use super::port_role::PortRole;
 use super::{rejections, short_keep_alive};
 use crate::exchange::headers;
+use crate::observe::guards::Guard;
 use crate::respond::overload_response::send_overload_response;
 use crate::route::forward::answer;
 use crate::runtime::context::{ConnectionGuard, Context, Core};
@@ -23,6 +24,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use std::cell::RefCell;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -30,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// Idle timeout while the node is nearly full.
 const NEARLY_FULL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -101,6 +103,7 @@ async fn serve_admitted(
     }
 
     let timeouts = Arc::clone(&io.timeouts);
+    let socket = io.socket.clone();
     let mut phases = group.phases();
     phases.mark_changed(); // also see a phase that was set before subscribing
     let deadline = Instant::now() + head_timeout;
@@ -116,9 +119,10 @@ async fn serve_admitted(
     ));
     let negotiated = tokio::select! {
         biased;
-        negotiated = timeout_at(deadline, negotiation) => negotiated,
+        negotiated = negotiation => negotiated,
+        expired = timeouts.expiry() => return expired.record(Some(peer.ip())),
         () = is_closed(&mut phases) => return,
-        () = guard.permit.share.revoked() => return,
+        () = guard.permit.share.revoked() => return Guard::Evicted.record(Some(peer.ip())),
     };
 
     let NegotiatedConnection {
@@ -126,12 +130,11 @@ async fn serve_admitted(
         client,
         protocol,
     } = match negotiated {
-        Ok(Ok(negotiated)) => negotiated,
-        Ok(Err(error)) => {
+        Ok(negotiated) => negotiated,
+        Err(error) => {
             tracing::debug!(%peer, %error, "connection closed before its protocol began");
             return;
         }
-        Err(_too_late) => return,
     };
 
     // The wait above may have consumed a change of phase, which `drive` must still see.
@@ -156,6 +159,7 @@ async fn serve_admitted(
         group: Arc::clone(&group),
         timeouts: Arc::clone(&timeouts),
         guard: Rc::clone(guard),
+        login: RefCell::default(),
     });
 
     if let Protocol::Tcp(route) = protocol {
@@ -166,14 +170,15 @@ async fn serve_admitted(
     if matches!(protocol, Protocol::Http2) {
         // With HTTP/2, incoming bytes need not begin a request, so they start no head timeout.
         timeouts.set_framed();
+        socket.with_socket(|socket| watch_http2_client(socket));
+
         // Boxed, so that the far more numerous connections of HTTP/1.1 do not reserve its memory.
         Box::pin(drive(
-            Http2Server::new(core, context, stream, limits.head_bytes_max),
+            Http2Server::new(core, Rc::clone(&context), stream, limits.head_bytes_max),
             Http2Server::graceful_shutdown,
             ShutdownPolicy::of_http2(is_short),
-            &timeouts,
+            &context,
             &admission,
-            &guard.permit.share,
             &mut phases,
         ))
         .await;
@@ -197,9 +202,8 @@ async fn serve_admitted(
             connection,
             http1::UpgradeableConnection::graceful_shutdown,
             ShutdownPolicy::WhenClosed,
-            &timeouts,
+            &context,
             &admission,
-            &guard.permit.share,
             &mut phases,
         )
         .await;
@@ -249,7 +253,7 @@ enum Event {
 /// Drives a connection until it ends, its group closes, or it times out. `shut_down` starts a
 /// graceful shutdown. Returns the connection's result, or `None` if this node ended it.
 ///
-/// `timeouts` follows the state of the connection: idle between requests, reading a head, or
+/// `context.timeouts` follows the state of the connection: idle between requests, reading a head, or
 /// serving a request. It expires if the client stays idle, sends its head too slowly, or stops
 /// reading.
 ///
@@ -258,12 +262,13 @@ async fn drive<C: Future>(
     connection: C,
     shut_down: impl Fn(Pin<&mut C>),
     policy: ShutdownPolicy,
-    timeouts: &ClientTimeouts,
+    context: &Context,
     admission: &Admission,
-    permit: &SharePermit,
     phases: &mut watch::Receiver<Phase>,
 ) -> Option<C::Output> {
     tokio::pin!(connection);
+    let timeouts = &*context.timeouts;
+    let permit = &context.guard.permit.share;
 
     // HTTP/2 announces a shutdown with GOAWAY, which loses no request and so is safe at any time.
     let sends_goaway = policy != ShutdownPolicy::WhenClosed;
@@ -320,7 +325,11 @@ async fn drive<C: Future>(
             }
             // There is no grace period. A node that loses its lease may send no more bytes, and a
             // revoked connection must free its resources now.
-            Event::Phase(Phase::Closed(CloseMode::Involuntary)) | Event::Revoked => break,
+            Event::Phase(Phase::Closed(CloseMode::Involuntary)) => break,
+            Event::Revoked => {
+                Guard::Evicted.record(Some(context.client.ip()));
+                break;
+            }
             Event::Unused => {
                 unused = None;
                 shut_down(connection.as_mut());
@@ -330,7 +339,9 @@ async fn drive<C: Future>(
                 // clients.
                 let must_make_room =
                     admission.is_nearly_full() && timeouts.is_idle_for(NEARLY_FULL_IDLE_TIMEOUT);
-                if must_make_room || timeouts.has_expired() {
+                let guard = timeouts.expired();
+                if let Some(guard) = guard.or(must_make_room.then_some(Guard::Evicted)) {
+                    guard.record(Some(context.client.ip()));
                     if sends_goaway {
                         shut_down(connection.as_mut());
                         finish_gracefully(connection.as_mut(), phases).await;

@@ -29,6 +29,10 @@ const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
 /// Time within which the close of a probe follows its handshake.
 const PROBE_CLOSE_TIMEOUT: Duration = Duration::from_millis(50);
 
+/// Number of TLS handshakes that a core begins before it goes on with its other connections. In a
+/// rush, all handshakes would otherwise advance together, and end too late together.
+pub(crate) const HANDSHAKE_TURNS: usize = 16;
+
 /// The protocol that serves a connection.
 pub(crate) enum Protocol {
     Http1,
@@ -135,18 +139,12 @@ pub(crate) async fn handshake(
     let (stream, protocol) = match route {
         None if role == PortRole::Tcp => return Err(HandshakeError::NoRoute),
         None => {
-            let stream = accept_tls(io, client, core.tls.acceptor(), &core.outcomes).await?;
+            let stream = accept_tls(io, client, core.tls.acceptor(), core).await?;
             let protocol = http(stream.get_ref().1.alpn_protocol() == Some(HTTP_2));
             (ClientStream::Right(stream), protocol)
         }
         Some(route) if route.tls == Some(TlsMode::Terminate) => {
-            let stream = accept_tls(
-                io,
-                client,
-                &core.tls.acceptor_for(&route.alpn),
-                &core.outcomes,
-            )
-            .await?;
+            let stream = accept_tls(io, client, &core.tls.acceptor_for(&route.alpn), core).await?;
             (
                 ClientStream::Right(stream),
                 Protocol::Tcp(route.name.clone()),
@@ -172,16 +170,22 @@ async fn closes_at_once(io: &mut ClientIo) -> bool {
 
 /// Runs the TLS handshake, and counts its outcome.
 ///
-/// `outcomes` counts per client address. The counts feed the alarm about failing clients, which
+/// The outcomes count per client address. The counts feed the alarm about failing clients, which
 /// compares stalled handshakes (`Late`) with completed ones (`Served`).
 ///
 /// The handshake of an ACME challenge succeeds but returns an error, so that the connection closes.
 async fn accept_tls(
-    io: ClientIo,
+    mut io: ClientIo,
     client: SocketAddr,
     acceptor: &TlsAcceptor,
-    outcomes: &OutcomeCounters,
+    core: &Core,
 ) -> Result<Box<TlsStream<ClientIo>>, HandshakeError> {
+    // A silent client gets no turn.
+    io.first_bytes().await.map_err(HandshakeError::Read)?;
+    let turn = core.handshake_turns.acquire();
+    let turn = io.timeouts.without_head_timeout(turn).await;
+
+    let outcomes = &core.outcomes;
     let key = OutcomeKey {
         scope: OutcomeScope::Handshakes,
         client: client.ip().to_canonical(),
@@ -193,7 +197,14 @@ async fn accept_tls(
         key,
         connection: Some(Arc::clone(&io.timeouts)),
     };
-    let accepted = acceptor.accept(io).await;
+
+    // The first poll answers the `ClientHello`. The turn ends when the core has looked for other
+    // work, so no client can hold it.
+    let end_of_turn = async {
+        tokio::task::yield_now().await;
+        drop(turn);
+    };
+    let (accepted, ()) = tokio::join!(biased; acceptor.accept(io), end_of_turn);
 
     // A client that has replied has not stalled. That includes a protocol error or an alert
     // (`InvalidData`), which is a scanner's usual result.

@@ -3,10 +3,9 @@
 
 mod buffers;
 mod flood;
-mod keep_alive;
 mod request_stream;
-mod resets;
 mod response;
+mod sent_frames;
 mod server;
 mod stall_timeout;
 mod stream_limit;

@@ -34,6 +34,17 @@ impl Endpoints {
     }
 }
 
+/// Makes the kernel notice a vanished HTTP/2 client within a minute, because its connection may
+/// hold many quiet streams.
+pub(super) fn watch_http2_client(socket: impl AsFd) {
+    let keepalive = TcpKeepalive::new()
+        .with_time(Duration::from_secs(30))
+        .with_interval(Duration::from_secs(10))
+        .with_retries(3);
+    // This fails only if the socket is already broken.
+    drop(SockRef::from(&socket).set_tcp_keepalive(&keepalive));
+}
+
 /// Sets the socket options of client connections on their listener, from which they inherit them.
 pub fn configure_listener(listener: impl AsFd) -> io::Result<()> {
     let socket = SockRef::from(&listener);

@@ -1,6 +1,7 @@
 //! Records requests that a parser rejects, and that therefore reach no route.
 
 use crate::observe::access_log::Record;
+use crate::observe::guards::Guard;
 use crate::route::client_address::Origin;
 use crate::runtime::context::{Context, Core};
 use http::{HeaderMap, StatusCode, Version};
@@ -52,6 +53,12 @@ pub(crate) fn record_http2(core: &Core, context: &Context) {
 }
 
 fn record(core: &Core, context: &Context, version: Version, status: StatusCode, reason: String) {
+    let guard = match status {
+        StatusCode::BAD_REQUEST => Guard::Malformed,
+        _ => Guard::HeadTooLarge,
+    };
+    guard.record(Some(context.client.ip()));
+
     counter(status).increment(1);
     core.count(status);
     if let Some(log) = &core.access_log {

@@ -60,6 +60,8 @@ pub(crate) struct Http1Connection {
     pub(crate) idle_max: Duration,
     /// Maximum number of bytes per read, while the client is slowed down.
     pub(crate) read_limit: Option<usize>,
+    /// The client whose [login](super::login) the connection has carried.
+    pub(super) login: Option<std::net::IpAddr>,
     /// Timer for the response head. It is reused across requests, so that it is rarely reset.
     head_timer: LazyTimer,
     /// The current request's `HeadLimits::timeout`, kept for [`Self::finish_sending`].
@@ -114,6 +116,7 @@ impl Http1Connection {
             keeps_alive: true,
             idle_max: IDLE_MAX,
             read_limit: None,
+            login: None,
             head_timer: LazyTimer::default(),
             response_timeout: Duration::ZERO,
         })

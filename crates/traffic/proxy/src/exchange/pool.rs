@@ -5,18 +5,21 @@
 use super::http1::Http1Connection;
 use super::upload::RequestBody;
 use crate::accept::http2::LocalExecutor;
+use crate::runtime::context::Context;
 use hyper::client::conn::http2;
 use hyper_util::rt::TokioIo;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use twinsite_connector::{
     ClientEndpoints, ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion,
-    LocalShortage, Purpose,
+    LocalShortage, Purpose, Stream,
 };
 use twinsite_model::dial::DialMap;
 
@@ -24,8 +27,8 @@ use twinsite_model::dial::DialMap;
 /// sweep. The next burst of requests usually follows immediately, and would otherwise open new
 /// connections.
 const BURST_FACTOR: usize = 4;
-/// Number of requests on one HTTP/2 connection before another is opened. Servers allow 100 or more
-/// (RFC 9113 section 6.5.2).
+/// Number of requests on one HTTP/2 connection before another is opened, unless the server allows
+/// fewer.
 const STREAMS_MAX: u32 = 100;
 /// Receive window of each of these requests. The connection's window is their sum, so that a client
 /// that stops reading blocks no response for another.
@@ -34,6 +37,9 @@ pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const SEND_BUFFER_BYTES: usize = 32 * 1024;
 /// How long an HTTP/2 connection without requests is kept.
 const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval at which a new HTTP/2 connection looks for the server's settings. hyper does not tell
+/// when they arrive.
+const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The pool of one core.
 pub(crate) struct Pool {
@@ -46,15 +52,45 @@ pub(crate) struct Pool {
     connect_lock: RefCell<BTreeMap<Arc<ConnectTarget>, Rc<Mutex<()>>>>,
 }
 
-struct IdleConnection {
+pub(super) struct IdleConnection {
     connection: Box<Http1Connection>,
     since: Instant,
 }
+
+impl IdleConnection {
+    /// Returns the connection, unless its upstream has closed it or may be about to.
+    #[inline]
+    pub(super) fn into_usable(mut self, now: Instant) -> Option<Box<Http1Connection>> {
+        let idle_time = now.saturating_duration_since(self.since);
+        let is_usable = idle_time < self.connection.idle_max && self.connection.is_open();
+        is_usable.then_some(self.connection)
+    }
+}
+
+/// The future that runs an HTTP/2 connection. Only it knows the server's limit on streams.
+type Http2Driver = RefCell<http2::Connection<TokioIo<Stream>, RequestBody, LocalExecutor>>;
 
 /// An HTTP/2 connection, which many requests share.
 struct Http2Connection {
     sender: http2::SendRequest<RequestBody>,
     streams: Rc<Streams>,
+    driver: Weak<Http2Driver>,
+}
+
+impl Http2Connection {
+    /// Returns the number of requests that may run at once; zero after the connection's end.
+    fn streams_max(&self) -> u32 {
+        let driver = self.driver.upgrade();
+        let allowed = driver.map_or(0, |it| it.borrow().current_max_send_streams());
+        allowed.min(STREAMS_MAX as usize) as u32
+    }
+
+    /// Completes when the server has told its limit, or has closed the connection.
+    async fn settings(&self) {
+        while self.streams_max() == 0 && !self.sender.is_closed() {
+            tokio::time::sleep(SETTINGS_POLL_INTERVAL).await;
+        }
+    }
 }
 
 #[derive(Default)]
@@ -116,6 +152,8 @@ pub(crate) struct PoolReturn {
     pool: Rc<Pool>,
     target: Arc<ConnectTarget>,
     max: usize,
+    /// The client connection that gets the connection instead, after a login.
+    owner: Option<Rc<Context>>,
 }
 
 /// Reasons for which no connection is available.
@@ -128,6 +166,10 @@ pub(crate) enum ConnectError {
 }
 
 impl ConnectError {
+    pub(crate) const fn is_timeout(&self) -> bool {
+        matches!(self, Self::NotConnected(NotConnected::Late(_)))
+    }
+
     /// Returns the resource of this host whose lack made the attempt fail.
     pub(crate) fn shortage(&self) -> Option<LocalShortage> {
         match self {
@@ -221,7 +263,7 @@ impl Pool {
     /// only after its response.
     ///
     /// `head_bytes_max` limits the response heads of HTTP/2. With HTTP/1.1, each request sets that
-    /// limit itself. `timeout` covers the connector's work, but not hyper's HTTP/2 handshake.
+    /// limit itself. `timeout` covers the connector's work, and then the wait for HTTP/2's settings.
     pub(crate) async fn fresh(
         &self,
         client: Option<ClientEndpoints>,
@@ -243,6 +285,7 @@ impl Pool {
             HttpVersion::Http2 => {
                 let mut builder = http2::Builder::new(LocalExecutor);
                 builder
+                    .initial_max_send_streams(0)
                     .max_header_list_size(head_bytes_max)
                     .initial_stream_window_size(STREAM_WINDOW_BYTES)
                     .initial_connection_window_size(STREAMS_MAX * STREAM_WINDOW_BYTES)
@@ -256,12 +299,19 @@ impl Pool {
                     handshake.inspect_err(|_| self.connector.invalidate(target))?;
 
                 // This task does the connection's I/O. Its errors reach the requests themselves.
-                tokio::task::spawn_local(async move { drop(connection.await) });
-
+                let driver = Rc::new(RefCell::new(connection));
                 let pooled = Http2Connection {
                     sender,
                     streams: Rc::default(),
+                    driver: Rc::downgrade(&driver),
                 };
+                tokio::task::spawn_local(poll_fn(move |cx| {
+                    Pin::new(&mut *driver.borrow_mut()).poll(cx).map(drop)
+                }));
+
+                let settings = tokio::time::timeout(timeout, pooled.settings()).await;
+                settings.map_err(|_| NotConnected::Late(timeout))?;
+
                 let shared = Http2Sender::of(&pooled);
                 if target.proxy_protocol.is_none() {
                     self.multiplexed
@@ -294,7 +344,7 @@ impl Pool {
             && let Some(multiplexed) = self.multiplexed.borrow().get(target)
         {
             let usable = |pooled: &&Http2Connection| {
-                !pooled.sender.is_closed() && pooled.streams.open.get() < STREAMS_MAX
+                !pooled.sender.is_closed() && pooled.streams.open.get() < pooled.streams_max()
             };
             if let Some(pooled) = multiplexed.iter().find(usable) {
                 return Some(Sender::Http2(Http2Sender::of(pooled)));
@@ -303,14 +353,9 @@ impl Pool {
 
         let mut idle = self.idle.borrow_mut();
         let kept = idle.get_mut(target)?;
-        while let Some(mut entry) = kept.pop() {
-            let idle_time = now.saturating_duration_since(entry.since);
-            if idle_time < entry.connection.idle_max && entry.connection.is_open() {
-                return Some(Sender::Http1(entry.connection));
-            }
-        }
-
-        None
+        let mut newest_first = std::iter::from_fn(|| kept.pop());
+        let connection = newest_first.find_map(|entry| entry.into_usable(now))?;
+        Some(Sender::Http1(connection))
     }
 
     pub(crate) fn returning(self: &Rc<Self>, target: Arc<ConnectTarget>, max: u32) -> PoolReturn {
@@ -318,6 +363,7 @@ impl Pool {
             pool: Rc::clone(self),
             target,
             max: max as usize,
+            owner: None,
         }
     }
 
@@ -346,6 +392,11 @@ impl Pool {
 }
 
 impl PoolReturn {
+    /// Reserves the connection for the login of this client connection.
+    pub(super) fn reserve_for(&mut self, owner: &Rc<Context>) {
+        self.owner = Some(Rc::clone(owner));
+    }
+
     /// Returns the connection to the pool if it is reusable.
     pub(crate) fn give_back(self, mut connection: Box<Http1Connection>) {
         // The upstream has responded early, and may still read the rest of the request.
@@ -357,13 +408,23 @@ impl PoolReturn {
             return;
         }
 
+        let since = Instant::now();
+        let entry = IdleConnection { connection, since };
+        if let Some(owner) = self.owner {
+            // With HTTP/2, the client may have logged in elsewhere meanwhile.
+            if let Some(login) = &mut *owner.login.borrow_mut()
+                && login.target == self.target
+                && entry.connection.login == Some(login.client)
+            {
+                login.idle = Some(entry);
+            }
+            return;
+        }
+
         let mut idle = self.pool.idle.borrow_mut();
         let kept = idle.entry(self.target).or_default();
         if kept.len() < self.max.saturating_mul(BURST_FACTOR) {
-            kept.push(IdleConnection {
-                connection,
-                since: Instant::now(),
-            });
+            kept.push(entry);
         }
     }
 }

@@ -34,6 +34,10 @@ impl Exchange {
         // A pooled connection still has the limits of its previous request.
         connection.idle_max = upstream.idle_max;
         connection.read_limit = self.guards.timeouts.memory.read_limit();
+        if self.request.has_login {
+            self.bind_login(&mut connection, upstream);
+        }
+
         let body = self.request.body.take();
         let UpstreamRequest {
             method,
@@ -81,11 +85,15 @@ impl Exchange {
         let response = response.await?;
 
         let pooled_max = self.table.limits.idle_per_upstream_max;
-        let pool_return = self
+        let mut pool_return = self
             .finish
             .core
             .pool
             .returning(Arc::clone(&upstream.target), pooled_max);
+        if connection.login.is_some() {
+            pool_return.reserve_for(&self.finish.context);
+        }
+
         Ok(UpstreamResponse {
             response,
             from: UpstreamBody::Http1(Some((connection, pool_return))),

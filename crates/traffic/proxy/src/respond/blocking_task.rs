@@ -100,7 +100,7 @@ impl BlockingTask {
                     return forward::dispatch(request, memo, table, began, guards, finish);
                 }
                 // No result means that the check has waited too long behind other checks.
-                error_response(&RequestError::TooManyPasswords, guards)
+                error_response(&RequestError::TooManyPasswords, &finish.context, guards)
             }
             BlockingWork::ErrorPage(route, error) => {
                 error_page::respond(&finish.core, &table.routes[route], *error, guards).await

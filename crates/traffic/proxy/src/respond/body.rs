@@ -16,6 +16,7 @@ use crate::exchange::http1::Http1Connection;
 use crate::exchange::pool::{PoolReturn, STREAM_WINDOW_BYTES, StreamGuard};
 use crate::exchange::upload::Upload;
 use crate::observe::access_log::{AccessLog, Record};
+use crate::observe::guards::Guard;
 use crate::observe::request_stats::{RequestSample, RequestStats};
 use crate::route::table::UpstreamGuard;
 use crate::runtime::memory::Charge;
@@ -321,6 +322,14 @@ impl ResponseBody {
         }
     }
 
+    /// Whether an upstream has made the response, and not the proxy.
+    pub(crate) const fn is_from_upstream(&self) -> bool {
+        match &self.source {
+            Source::Upstream { from, .. } => !matches!(from, UpstreamBody::File(_)),
+            Source::Own(_) | Source::Failed(_) => false,
+        }
+    }
+
     /// Wraps an upstream's body. `idle_timeout` is its idle timeout.
     pub(crate) fn upstream(
         mut from: UpstreamBody,
@@ -427,6 +436,7 @@ impl ResponseBody {
                         idle_timeout.reset();
                         ready!(idle_timeout.poll_expired(cx));
                     }
+                    Guard::SilentUpstream.record(None);
                     Some(Err(BodyError::Silent(idle_timeout.limit()).into()))
                 };
 

@@ -1,6 +1,7 @@
 //! Responses that the node generates itself.
 
 use crate::exchange::http1::ProtocolViolation;
+use crate::observe::guards::Guard;
 use crate::options::ProxyOptions;
 use crate::route::match_input::MatchInput;
 use crate::route::table::DirectResponse;
@@ -90,6 +91,36 @@ impl RequestError {
             Self::Unreachable | Self::BadAnswer(_) => StatusCode::BAD_GATEWAY,
             Self::Late => StatusCode::GATEWAY_TIMEOUT,
         }
+    }
+
+    /// Counts the error, if a limit or a timeout of the proxy has caused it.
+    pub(crate) fn record(&self, client: std::net::IpAddr) {
+        let guard = match self {
+            Self::NodeFull => Guard::NodeFull,
+            Self::HeadTooLarge => Guard::HeadTooLarge,
+            Self::TooCostly => Guard::TooCostly,
+            Self::DotSegment => Guard::DotSegment,
+            Self::TooManyPasswords => Guard::PasswordQueue,
+            Self::TooManyNewRooms => Guard::NewRooms,
+            Self::TooLarge => Guard::BodyTooLarge,
+            Self::Unfinished => Guard::SlowUpload,
+            Self::UpstreamFull => Guard::UpstreamFull,
+            Self::Late => Guard::ResponseTimeout,
+            Self::BadAnswer(_) => Guard::BadResponse,
+            Self::NoHost
+            | Self::Unanswerable
+            | Self::Method
+            | Self::MalformedTarget
+            | Self::MalformedBody
+            | Self::UnknownCoding => Guard::Malformed,
+            Self::NoRoute
+            | Self::Misdirected
+            | Self::NoUpstream
+            | Self::RoomUnavailable
+            | Self::RoomRefused
+            | Self::Unreachable => return,
+        };
+        guard.record(Some(client));
     }
 
     /// Returns the `Retry-After` delay, if a retry can succeed.

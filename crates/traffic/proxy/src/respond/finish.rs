@@ -4,23 +4,26 @@
 //! for the node's metrics, and by `record` for the alarm about failing clients.
 
 use super::body::{ResponseBody, ResponseGuards};
+use super::caching;
 use super::compress::EncodingPreference;
 use super::direct_response::RequestError;
 use crate::accept::client_body::ClientBody;
 use crate::exchange::headers;
 use crate::observe::outcomes::{Outcome, OutcomeKey};
 use crate::route::edits::Values;
-use crate::route::table::RoutingTable;
+use crate::route::table::{DirectResponse, Route, RoutingTable};
 use crate::runtime::context::{Context, Core};
-use http::{HeaderValue, Request, Response, StatusCode, Version, header};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::Body;
 use std::rc::Rc;
 
 /// Builds the plain-text response for an error.
 pub(crate) fn error_response(
     problem: &RequestError,
+    context: &Context,
     mut guards: ResponseGuards,
 ) -> Response<ResponseBody> {
+    problem.record(context.client.ip());
     guards.log_error(problem);
     problem
         .answer()
@@ -103,10 +106,13 @@ impl ResponseFinalizer {
             // After this head, the response can no longer ask the client to reconnect. The
             // connection's task must know that, to shut the connection down itself after a move.
             self.context.timeouts.begin_response();
-            if let Some((route_index, values)) = self.edits
-                && let Some(edits) = &table.routes[route_index].response_edits
-            {
-                edits.apply(values, response.headers_mut());
+            let route = self
+                .edits
+                .map(|(index, values)| (&table.routes[index], values));
+            if status.as_u16() >= 400 {
+                edit_error(route, &mut response);
+            } else {
+                edit(route, response.headers_mut());
             }
 
             // A shared cache would give the affinity cookie to all its clients. So a response with
@@ -151,6 +157,36 @@ impl ResponseFinalizer {
         }
 
         response
+    }
+}
+
+#[inline]
+fn edit(route: Option<(&Route, Values)>, headers: &mut HeaderMap) {
+    if let Some((route, values)) = route
+        && let Some(edits) = &route.response_edits
+    {
+        edits.apply(values, headers);
+    }
+}
+
+/// Applies a route's edits to an error. Only its author may give it a lifetime: an upstream, or a
+/// route that responds with this status.
+#[cold]
+fn edit_error(route: Option<(&Route, Values)>, response: &mut Response<ResponseBody>) {
+    let direct = route
+        .as_ref()
+        .and_then(|(it, _)| it.direct_response.as_ref());
+    let is_content =
+        matches!(direct, Some(DirectResponse::Respond(it)) if response.status() == it.status);
+    let is_from_upstream = response.body().is_from_upstream();
+
+    let headers = response.headers_mut();
+    let before = caching::lifetime(headers);
+    edit(route, headers);
+
+    let has_own_lifetime = is_from_upstream && caching::lifetime(headers) == before;
+    if !is_content && !has_own_lifetime {
+        caching::forbid(headers);
     }
 }
 

@@ -18,10 +18,10 @@ use crate::accept::group::CounterKind;
 use crate::accept::http2::current_stream;
 use crate::balance::sticky::Affinity;
 use crate::closing::Work;
-use crate::exchange::headers;
 use crate::exchange::upload::RequestBody;
 use crate::exchange::upstream_headers::{ForwardedInfo, UpstreamHeaders};
 use crate::exchange::{Exchange, UpstreamRequest};
+use crate::exchange::{headers, login};
 use crate::observe::access_log::Record;
 use crate::observe::outcomes::{OutcomeKey, OutcomeScope};
 use crate::respond::blocking_task::{BlockingTask, BlockingWork};
@@ -186,7 +186,7 @@ pub(crate) fn dispatch(
         Ok(RoutingResult::Response(response)) => {
             response.map(|bytes| ResponseBody::own(bytes, guards))
         }
-        Err(problem) => error_response(&problem, guards),
+        Err(problem) => error_response(&problem, &finish.context, guards),
     };
     Dispatch::Response(Box::new(finish.finish(&table, response)))
 }
@@ -359,6 +359,7 @@ impl Router<'_> {
             .body_bytes_max
             .unwrap_or(self.table.limits.body_bytes_max);
         if body_bytes_max > 0 && request.body().size_hint().lower() > body_bytes_max {
+            RequestError::TooLarge.record(origin.client);
             self.guards.log_error(&RequestError::TooLarge);
             let response = RequestError::TooLarge.answer();
             return Ok(RoutingResult::replaceable_error(route_index, response));
@@ -529,6 +530,7 @@ impl Router<'_> {
             .path_and_query()
             .cloned();
         let target = target.unwrap_or_else(|| PathAndQuery::from_static("/"));
+        let has_login = login::is_in(&head.headers);
         let headers = UpstreamHeaders::new(head.headers, forwarded, edits);
         // `body` also becomes `None` while it is being sent, so this needs a field of its own.
         let has_body = body.is_some();
@@ -538,6 +540,7 @@ impl Router<'_> {
             headers,
             body,
             has_body,
+            has_login,
             client_upgrade,
             upgrade,
             room,

@@ -6,13 +6,13 @@
 //! The *normal* path is decoded, with slashes merged and dot segments resolved.
 
 use super::match_input::MatchInput;
-use super::rewrite::{encode_path, strip_prefix};
+use super::rewrite::encode_path;
 use crate::respond::files::without_encoding;
 use http::Uri;
 use http::uri::PathAndQuery;
 use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
-use twinsite_model::spec::{FilesSpec, Part, RewriteSpec, Variable, clean_path, normalize_path};
+use twinsite_model::spec::{FilesSpec, Part, Variable, clean_path, normalize_path};
 
 /// Whether any server finds one of these segments in an encoded path.
 pub(crate) fn has_segment(path: &str, segments: &[&str]) -> bool {
@@ -23,47 +23,20 @@ pub(crate) fn has_segment(path: &str, segments: &[&str]) -> bool {
         .any(|name| segments.iter().any(|segment| segment.as_bytes() == name))
 }
 
-/// Returns the other targets that a request may stand for on a route with these rewrites. Most
-/// requests have none. Returns `None` if one of them is too long for a target.
+/// Returns the other targets that a request may stand for. Most requests have none. Returns `None`
+/// if one of them is too long for a target.
 ///
 /// Routing tests them too, so that no spelling bypasses a route that denies access.
-pub(crate) fn other_targets(input: &MatchInput<'_>, rewrites: &[RewriteSpec]) -> Option<Vec<Uri>> {
-    // Only the first rewrite is examined, which works on the path as the client sent it. The
-    // route's own `strip_prefix` always comes first.
-    let prefix = rewrites
-        .first()
-        .and_then(|rewrite| rewrite.strip_prefix.as_deref());
+pub(crate) fn other_targets(input: &MatchInput<'_>) -> Option<Vec<Uri>> {
     let mut paths = spellings(input.uri.path(), input.normal_path());
 
     // An upstream's URL parser takes `x` in `//x/a` or `/\x/a` for a host, and serves `/a`.
-    let mut hostless = Vec::from_iter(without_host(input.uri.path()).map(str::to_owned));
-
-    // Stripping `/app` from `/app/\x/a` creates such a path, so the request may stand for `/app/a`.
-    // Only a backslash can do that, because the rewrite merges repeated slashes first.
-    if let Some(prefix) = prefix
-        && input.uri.path().contains('\\')
-    {
-        let clean = clean_path(input.uri.path());
-        let rest = strip_prefix(&clean, prefix);
-        let rest = format!("/{}", rest.strip_prefix('/').unwrap_or(rest));
-        hostless.extend(
-            without_host(&rest).map(|path| format!("{}/{path}", prefix.trim_end_matches('/'))),
-        );
-    }
-
-    // Each of these paths has its own readings of `\` and `;`. `clean_path` merges slashes and
-    // resolves dot segments, and `normalize_path` also decodes the path.
-    for path in hostless {
-        let path = clean_path(&path).into_owned();
+    if let Some(path) = without_host(input.uri.path()) {
+        // That path has its own readings of `\` and `;`. `clean_path` merges slashes and resolves
+        // dot segments, and `normalize_path` also decodes the path.
+        let path = clean_path(path).into_owned();
         paths.extend(spellings(&path, &normalize_path(&path)));
         paths.push(path);
-    }
-
-    // A prefix is also stripped from within a segment, so `/appadmin` may stand for `/app/admin`.
-    if let Some(prefix) = prefix {
-        let all = paths.iter().map(String::as_str).chain([input.uri.path()]);
-        let split: Vec<_> = all.filter_map(|path| split_after(prefix, path)).collect();
-        paths.extend(split);
     }
 
     paths.dedup();
@@ -168,12 +141,4 @@ fn without_parameters(path: &str) -> String {
         rest = after.find('/').map_or("", |slash| &after[slash..]);
     }
     plain + rest
-}
-
-/// Returns `/app/admin` for `/appadmin`, because both become `/admin` when the prefix `/app` is
-/// stripped.
-fn split_after(prefix: &str, path: &str) -> Option<String> {
-    let rest = strip_prefix(path, prefix);
-    (!rest.is_empty() && !rest.starts_with('/') && !prefix.ends_with('/'))
-        .then(|| format!("{prefix}/{rest}"))
 }

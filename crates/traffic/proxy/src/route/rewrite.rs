@@ -87,7 +87,7 @@ pub(crate) fn apply(rewrites: &[RewriteSpec], input: &MatchInput<'_>) -> Option<
 ///
 /// Replacements work on the percent-encoded text. Fixed text is replaced in the path and the query,
 /// up to `limit` times in each. A regular expression changes only the path.
-fn step(rewrite: &RewriteSpec, input: &MatchInput<'_>) -> Option<Uri> {
+pub(super) fn step(rewrite: &RewriteSpec, input: &MatchInput<'_>) -> Option<Uri> {
     let path = input.uri.path();
     let mut query = input.uri.query().map(str::to_owned);
 

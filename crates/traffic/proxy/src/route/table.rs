@@ -442,13 +442,7 @@ impl Route {
     /// Prepares a route's patterns, edits and limits once, so that no request has to.
     fn new(spec: &RouteSpec, selection: Selection, stats: Arc<RequestStats>) -> Self {
         let path = PathPattern::new(&spec.path, spec.normalize_path);
-        let is_closed = spec.basic_auth.is_some()
-            || spec
-                .respond
-                .as_ref()
-                .is_some_and(|respond| respond.status >= 400);
-
-        let names_paths = |table: &MatchSpec| !table.paths.is_empty() || table.path_regex.is_some();
+        let is_closed = spec.is_closed();
         let restricts_path = spec.path != "/*";
         Self {
             name: spec.name.clone(),
@@ -464,8 +458,7 @@ impl Route {
             decoded_path: if is_closed { path.decoded() } else { None },
             path,
             is_closed,
-            closes_paths: is_closed
-                && (restricts_path || spec.matches.required_tables().into_iter().any(names_paths)),
+            closes_paths: spec.closes_paths(),
             reads_path: restricts_path || reads_path(&spec.matches),
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
             rewrites: super::rewrite::of_route(spec),

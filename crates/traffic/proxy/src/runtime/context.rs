@@ -9,6 +9,7 @@ use crate::balance::RoundRobin;
 use crate::balance::live_rooms::LiveRooms;
 use crate::balance::rooms::RoomDirectory;
 use crate::balance::sticky::SidTable;
+use crate::exchange::login::BoundConnection;
 use crate::exchange::pool::Pool;
 use crate::exchange::retries::RetryBudget;
 use crate::observe::access_log::AccessLog;
@@ -23,7 +24,7 @@ use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::sync::broadcast;
+use tokio::sync::{Semaphore, broadcast};
 use twinsite_model::UpstreamName;
 use twinsite_model::spec::{HealthSpec, Scheme};
 
@@ -40,6 +41,7 @@ pub(crate) struct Core {
     pub(crate) live: Arc<LiveRooms>,
     pub(crate) sids: Arc<SidTable>,
     pub(crate) tls: Arc<Tls>,
+    pub(crate) handshake_turns: Semaphore,
     pub(crate) passwords: Arc<PasswordChecker>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) table: RefCell<Cache<Arc<ArcSwap<RoutingTable>>, Arc<RoutingTable>>>,
@@ -90,6 +92,7 @@ pub(crate) struct Context {
     pub(crate) group: Arc<Group>,
     pub(crate) timeouts: Arc<ClientTimeouts>,
     pub(crate) guard: Rc<ConnectionGuard>,
+    pub(crate) login: RefCell<Option<Box<BoundConnection>>>,
 }
 
 /// The guards that a client socket holds while it is open, also as a tunnel. Dropped only after the

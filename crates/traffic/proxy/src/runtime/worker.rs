@@ -8,6 +8,7 @@ use super::cores::{AcceptedConnection, Cores};
 use crate::accept::admission::Admission;
 use crate::accept::connection::serve;
 use crate::accept::group::{CounterKind, Group};
+use crate::accept::handshake::HANDSHAKE_TURNS;
 use crate::accept::listeners::{BACKLOG, Endpoints};
 use crate::accept::port_role::PortRole;
 use crate::accept::tls::Tls;
@@ -140,6 +141,7 @@ async fn work(config: WorkerConfig) {
 
     // This starts the metrics of rejected requests at zero.
     crate::accept::rejections::register();
+    crate::observe::guards::register();
 
     let core = Rc::new(Core {
         number,
@@ -152,6 +154,7 @@ async fn work(config: WorkerConfig) {
         live,
         sids,
         tls,
+        handshake_turns: tokio::sync::Semaphore::new(HANDSHAKE_TURNS),
         passwords,
         admission,
         table: RefCell::new(Cache::new(table)),

@@ -9,6 +9,7 @@ use crate::accept::group::is_closed;
 use crate::balance::choose;
 use crate::exchange::streams::{enable_keep_alive, reset_on_close};
 use crate::observe::access_log::Record;
+use crate::observe::guards::Guard;
 use crate::observe::outcomes::{Outcome, OutcomeKey, OutcomeScope};
 use crate::observe::request_stats::{RequestSample, RequestStats};
 use crate::route::table::{RoutingTable, Session, TcpRoute, Upstream};
@@ -112,6 +113,11 @@ pub(crate) async fn serve(
             tokio::task::spawn_local(run((relay, tunnel), session, accounting));
         }
         Err(error) => {
+            match error {
+                TcpError::NodeFull => Guard::NodeFull.record(Some(context.client.ip())),
+                TcpError::UpstreamFull => Guard::UpstreamFull.record(Some(context.client.ip())),
+                _ => {}
+            }
             if route.failure_log.should_log() {
                 tracing::warn!(
                     route = %route.spec.name,
@@ -142,6 +148,7 @@ fn sample(is_connected: bool, began: Instant) -> RequestSample {
 
 /// Tries the upstreams in turn. That is safe, because none of the client's bytes was sent.
 ///
+/// The last upstream gets a second attempt after a connect timeout, which one lost packet can cause.
 /// If all attempts fail, the last one's error is returned.
 async fn connect<'a>(
     core: &Core,
@@ -167,6 +174,7 @@ async fn connect<'a>(
     };
     let hash_key = context.address.as_bytes();
     let next = |tried: &[_]| match writer {
+        _ if tried.len() >= ATTEMPTS_MAX => None,
         Some(writer) => tried.is_empty().then_some(writer),
         None => choose(table, &route.selection, ip, hash_key, tried, &core.turns),
     };
@@ -174,9 +182,8 @@ async fn connect<'a>(
     let mut tried = Vec::new();
     let mut full = None;
     let mut error = TcpError::NoUpstream;
-    while tried.len() < ATTEMPTS_MAX
-        && let Some(upstream) = next(&tried)
-    {
+    let mut may_have_lost_packet = None;
+    while let Some(upstream) = next(&tried).or(may_have_lost_packet.take()) {
         let began = Instant::now();
         let result = attempt(core, context, route, upstream).await;
         upstream
@@ -199,6 +206,11 @@ async fn connect<'a>(
         match result {
             Ok((tunnel, stream)) => return Ok((upstream, tunnel, stream)),
             Err(failure) => error = failure,
+        }
+
+        let is_timeout = matches!(error, TcpError::Connect(ConnectError::Late(_)));
+        if is_timeout && !tried.contains(&upstream.name) && !upstream.load.is_lost() {
+            may_have_lost_packet = Some(upstream);
         }
         tried.push(upstream.name.clone());
     }

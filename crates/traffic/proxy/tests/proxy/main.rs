@@ -27,4 +27,5 @@ mod streams;
 mod tcp_routes;
 mod upgrades;
 mod upstream_connections;
+mod upstream_habits;
 mod upstreams;

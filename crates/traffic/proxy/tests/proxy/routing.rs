@@ -5,5 +5,6 @@ mod error_pages;
 mod files;
 mod hosts;
 mod passwords;
+mod rewrite_chains;
 mod rewrites;
 pub(crate) mod routes;

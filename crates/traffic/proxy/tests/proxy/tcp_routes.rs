@@ -448,3 +448,16 @@ async fn a_full_upstream_that_resets_every_client_fails_its_route() {
         "{routes:?}"
     );
 }
+
+#[tokio::test]
+async fn the_only_server_gets_a_second_attempt_after_a_lost_packet() {
+    async fn greet(mut stream: TcpStream) {
+        drop(stream.write_all(b"one\n").await);
+    }
+
+    let server = crate::upstream_habits::losing_first_packet(greet).await;
+    let route = json!({ "upstreams": ["one"], "connect_timeout": "900ms" });
+
+    let proxy = proxy_with(&[("one", server)], &[route]).await;
+    connect(&proxy, "one").await;
+}

@@ -25,6 +25,7 @@ impl Probe {
             "health_uri" | "health_path" => self.overrides.path = path(line, notes),
             "health_port" => self.overrides.port = port(line, notes),
             "health_status" => self.overrides.status = status(line, notes).unwrap_or_default(),
+            "health_body" => self.overrides.contains = body_text(line, notes),
             "health_headers" => self.overrides.host = host(line, notes),
             _ => return false,
         }
@@ -62,8 +63,8 @@ impl Probe {
         let ProbeOverrides {
             path, port, host, ..
         } = &self.overrides;
-        if !is_socket_io || port.is_some() || path.as_ref().is_some_and(|path| path != SESSION_PATH)
-        {
+        let has_other_page = port.is_some() || path.as_ref().is_some_and(|it| it != SESSION_PATH);
+        if !is_socket_io || has_other_page || self.overrides.contains.is_some() {
             return self.overrides.clone();
         }
 
@@ -94,8 +95,9 @@ pub(crate) fn hoist(upstreams: &mut [UpstreamSpec], health: &mut HealthSpec) {
         return;
     };
 
-    // In `[health]` the default path also accepts 404.
+    // In `[health]` the default path also accepts 404, and there is no `contains`.
     if common.path.as_ref() == Some(&health.path)
+        || common.contains.is_some()
         || upstreams.iter().any(|upstream| upstream.health != common)
     {
         return;
@@ -111,6 +113,22 @@ pub(crate) fn hoist(upstreams: &mut [UpstreamSpec], health: &mut HealthSpec) {
     if let Some(path) = common.path {
         health.path = path;
     }
+}
+
+/// Caddy reads the text as a regular expression, so only a plain one means the same here.
+fn body_text(line: &Directive, notes: &mut Diagnostics) -> Option<String> {
+    let word = line::one(line, "health_body TEXT", notes)?;
+    if !word
+        .text
+        .contains(|letter| r"\.+*?()|[]{}^$".contains(letter))
+    {
+        return Some(word.text.clone());
+    }
+    notes.error(
+        &word.place,
+        format!("`{}` is a regular expression", shown(&word.text)),
+        "write a plain text that the response contains",
+    )
 }
 
 fn path(line: &Directive, notes: &mut Diagnostics) -> Option<String> {

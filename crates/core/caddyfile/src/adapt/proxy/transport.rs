@@ -143,7 +143,7 @@ impl Transport {
             "dial_timeout" => {
                 self.connect_timeout = Some(HumanDuration(duration::of_line(
                     one,
-                    10 * MS..=60 * SECOND,
+                    10 * MS..=HOUR,
                     notes,
                 )?));
             }

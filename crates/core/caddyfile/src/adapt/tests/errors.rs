@@ -275,7 +275,7 @@ fn transports() {
     in_transport("tls\nversions h2c", "5:10", "HTTP/2 without TLS");
     in_transport("tls_trusted_ca_certs ca.pem", "4:22", "is relative to");
     in_transport("tls_server_name {host}", "4:17", "not the name of a host");
-    in_transport("dial_timeout 2m", "4:14", "out of bounds");
+    in_transport("dial_timeout 2h", "4:14", "out of bounds");
     in_transport("compression on", "4:13", "only if the client does");
 
     in_transport("keepalive_idle_conns 20000", "4:1", "out of bounds");

@@ -221,3 +221,49 @@ fn the_writer_of_a_silent_site_stays_only_while_a_node_reaches_that_site() {
     let took = cluster.run_until("a new choice", |it| active(it).is_none());
     assert!(took < SECOND, "{took:?}");
 }
+
+/// Adds a route to another port of the database's hosts, in the opposite order.
+fn add_second_port(spec: &mut ClusterSpec, probed_port: u16) {
+    let mut route = spec.tcp_routes[0].clone();
+    route.name = "pool".parse().unwrap();
+    route.port = 6432;
+    route.upstreams.clear();
+
+    for site in ["sbg", "gra"] {
+        let first = format!("db-{site}").parse().unwrap();
+        let mut upstream = spec.upstream(&first).unwrap().clone();
+        upstream.name = format!("pool-{site}").parse().unwrap();
+        upstream.address = format!("{site}:6432");
+        upstream.health.port = Some(probed_port);
+        route.upstreams.push(upstream.name.clone());
+        spec.upstreams.push(upstream);
+    }
+    spec.floating_ips[0].ports.push(route.port);
+    spec.tcp_routes.push(route);
+}
+
+fn writers(cluster: &Cluster) -> Vec<&str> {
+    let writers = cluster.core.state.writers.values();
+    writers.map(|it| it.upstream.as_str()).collect()
+}
+
+#[test]
+fn two_ports_of_one_server_share_their_writer() {
+    let mut cluster = with_writer(|_| {});
+    let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
+    add_second_port(&mut spec, 5432);
+    cluster.commit(Command::ApplySpec { spec: spec.into() });
+    cluster.run(10 * SECOND);
+    assert_eq!(writers(&cluster), ["db-gra", "pool-gra"]);
+
+    drain(&mut cluster, "pool-gra");
+    cluster.run(10 * SECOND);
+    assert_eq!(writers(&cluster), ["db-sbg", "pool-sbg"]);
+}
+
+#[test]
+fn two_servers_on_one_host_have_their_own_writers() {
+    let mut cluster = with_writer(|spec| add_second_port(spec, 6432));
+    cluster.run(10 * SECOND);
+    assert_eq!(writers(&cluster), ["db-gra", "pool-sbg"]);
+}

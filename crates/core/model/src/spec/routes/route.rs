@@ -140,6 +140,18 @@ pub struct RouteSpec {
 }
 
 impl RouteSpec {
+    /// Whether the route denies access, by an error or by a password.
+    pub fn is_closed(&self) -> bool {
+        self.basic_auth.is_some() || self.respond.as_ref().is_some_and(|it| it.status >= 400)
+    }
+
+    /// Whether the route denies access to some paths, and not to all.
+    pub fn closes_paths(&self) -> bool {
+        let names_paths = |table: &MatchSpec| !table.paths.is_empty() || table.path_regex.is_some();
+        let mut tables = self.matches.required_tables().into_iter();
+        self.is_closed() && (self.path != "/*" || tables.any(names_paths))
+    }
+
     /// Whether it uses a setting of [`Format::ROUTES`](crate::Format::ROUTES).
     pub(crate) fn is_of_format_5(&self) -> bool {
         let changes = [&self.request_headers, &self.response_headers]

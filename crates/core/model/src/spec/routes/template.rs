@@ -101,6 +101,37 @@ impl Template {
         self.parts.iter().all(|part| matches!(part, Part::Text(_)))
     }
 
+    /// Returns the texts before and after the request's path, if this target has the form
+    /// `/before{path}after`. It may have any query.
+    pub fn text_around_path(&self) -> Option<(&str, &str)> {
+        let (before, rest) = match self.parts.as_slice() {
+            [Part::Text(text), ..] if text.starts_with('?') => return Some(("", "")),
+            [Part::Text(text), rest @ ..] => (text.as_str(), rest),
+            rest => ("", rest),
+        };
+        let [Part::Variable(Variable::Path | Variable::Uri), rest @ ..] = rest else {
+            return None;
+        };
+
+        let after = match rest {
+            [] => "",
+            [Part::Text(text), ..] if let Some((after, _)) = text.split_once('?') => after,
+            [Part::Text(text)] => text,
+            _ => return None,
+        };
+        (!before.contains('?')).then_some((before, after))
+    }
+
+    /// Whether this target has the same path for every request.
+    pub fn has_fixed_path(&self) -> bool {
+        match self.parts.as_slice() {
+            [Part::Text(text), rest @ ..] if !text.starts_with('?') => {
+                rest.is_empty() || text.contains('?')
+            }
+            _ => false,
+        }
+    }
+
     /// Returns the variables, in order.
     pub fn variables(&self) -> impl Iterator<Item = &Variable> {
         self.parts.iter().filter_map(|part| match part {

@@ -56,6 +56,7 @@ fn check_health(health: &HealthSpec, findings: &mut Findings) {
         host: health.host.clone(),
         port: health.port,
         protocol: None,
+        contains: None,
         status: health.status.clone(),
         interval: Some(health.interval),
         timeout: Some(health.timeout),

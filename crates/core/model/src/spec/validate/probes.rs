@@ -7,6 +7,8 @@ use crate::spec::{ProbeKind, ProbeOverrides, UpstreamProtocol};
 
 /// Maximum number of expected status codes.
 const STATUSES_MAX: usize = 400;
+/// Maximum length of the text that a probe expects.
+const TEXT_BYTES_MAX: usize = 1_024;
 
 /// Checks the path of a probe, which may have a query.
 pub fn probe_path(target: &str) -> Result<(), &'static str> {
@@ -77,6 +79,18 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
     {
         let remedy = "remove `path`, `host` and `status`, or write `probe = \"http\"`";
         findings.add(key("probe"), "a `tcp` probe sends no request", remedy);
+    }
+
+    if let Some(text) = &probe.contains {
+        if kind != ProbeKind::Http {
+            let problem = "only an `http` probe reads the body";
+            findings.add(key("contains"), problem, "write `probe = \"http\"`");
+        }
+        if !(1..=TEXT_BYTES_MAX).contains(&text.len()) {
+            let problem = format!("it has {} bytes", text.len());
+            let remedy = format!("write 1 to {TEXT_BYTES_MAX} bytes");
+            findings.add(key("contains"), problem, remedy);
+        }
     }
 
     if let Some(interval) = probe.interval {

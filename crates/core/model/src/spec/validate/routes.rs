@@ -1,6 +1,6 @@
 //! Validates each `[[route]]`.
 
-use super::findings::{DAY, Findings, HOUR, MINUTE, MS, ROUTES_MAX, SECOND, key, unique};
+use super::findings::{DAY, Findings, HOUR, MS, ROUTES_MAX, SECOND, key, unique};
 use super::syntax::{EDITS_MAX, check_hosts, is_http_name, path_pattern};
 use super::{conditions, rewrites};
 use crate::ids::UpstreamName;
@@ -126,7 +126,7 @@ fn check_route(
     findings.duration(
         key("connect_timeout"),
         route.connect_timeout,
-        10 * MS..=MINUTE,
+        10 * MS..=HOUR,
     );
     findings.duration(
         key("response_timeout"),

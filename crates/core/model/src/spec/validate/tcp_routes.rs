@@ -4,7 +4,7 @@
 //! can select them by server name and ALPN protocol; an empty list matches all. A route with
 //! `primary_only` leads to a database, and relies on a probe that fails at the replicas.
 
-use super::findings::{DAY, Findings, MINUTE, MS, SECOND, key, unique};
+use super::findings::{DAY, Findings, HOUR, MS, SECOND, key, unique};
 use super::syntax::check_hosts;
 use crate::spec::{ClusterSpec, ProbeKind, TcpRouteSpec, UpstreamSpec};
 use std::collections::BTreeSet;
@@ -37,7 +37,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             route.client_ips.len(),
             0..=CLIENT_IPS_MAX,
         );
-        findings.duration(key("connect_timeout"), route.connect_timeout, MS..=MINUTE);
+        findings.duration(key("connect_timeout"), route.connect_timeout, MS..=HOUR);
         findings.duration(key("idle_timeout"), route.idle_timeout, SECOND..=365 * DAY);
 
         let problems = [

@@ -10,7 +10,9 @@ use twinsite_node_config::config;
 /// Whether a file is meant as a `cluster.toml`. A file with a syntax error counts too, so this does
 /// not parse the file.
 pub(super) fn is_specification(path: &Path) -> bool {
-    config::read_cluster_text(path).is_ok_and(|text| is_specification_text(&text))
+    // The larger limit lets the reader of a specification report that the file is too large.
+    let text = twinsite_diagnostics::read_text(path, config::FILE_BYTES_MAX);
+    text.is_ok_and(|text| is_specification_text(&text))
 }
 
 fn is_specification_text(text: &str) -> bool {

@@ -60,7 +60,9 @@ fn claim(streak: Option<FailureStreak>, now: Instant) -> RoleClaim {
     match streak {
         None => RoleClaim::Primary,
         Some(it) if it.is_denied && it.ends_with_denial => RoleClaim::Denied,
-        Some(it) if it.is_denied || now >= it.since + WRITER_PATIENCE => RoleClaim::Lost,
+        Some(it) if it.is_denied || now >= it.since + WRITER_PATIENCE.max(it.patience) => {
+            RoleClaim::Lost
+        }
         Some(it) if it.denials > 0 => RoleClaim::Doubtful,
         Some(_) => RoleClaim::Missing,
     }
@@ -86,11 +88,19 @@ mod tests {
                 denials,
                 is_denied: denials == 3,
                 ends_with_denial,
+                patience: Duration::ZERO,
             };
             assert_eq!(
                 claim(Some(streak), since + Duration::from_secs(seconds)),
                 expected
             );
+
+            let patient = FailureStreak {
+                patience: Duration::from_secs(20),
+                ..streak
+            };
+            let later = claim(Some(patient), since + Duration::from_secs(19));
+            assert_eq!(later == RoleClaim::Missing, denials == 0);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Rate-limits frames that are free for a client but cost the server work. Each connection has a
-//! budget that refills over time.
+//! budget that refills over time. Useful traffic pays for the control frames that it causes.
 //!
 //! A connection that exceeds its budget is closed (CVE-2019-9512, -9514, -9515, -9518;
 //! CVE-2023-44487; CVE-2024-27316).
 
-use super::resets::ResetScanner;
+use super::sent_frames::{FrameScanner, SentFrames};
 use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
@@ -20,6 +20,7 @@ const HEAD_BYTES: usize = 9;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const PING: u8 = 6;
 const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
@@ -34,6 +35,9 @@ const CREDIT_PER_SECOND: u32 = 100 * HIGH_COST;
 /// Number of response bytes that earn one cheap frame, because a reading client sends window
 /// updates.
 const BYTES_PER_CREDIT: usize = 1_024;
+
+/// Maximum number of pings that data can pay for in advance.
+const PAID_PINGS_MAX: u32 = 1_000;
 
 /// The client sends frames that cause work without making requests.
 #[derive(Debug, thiserror::Error)]
@@ -69,6 +73,8 @@ struct FrameBudget {
     head_read: usize,
     payload_left: u32,
     credit: u32,
+    /// Each frame of data pays for one ping. gRPC clients measure the link in that way.
+    paid_pings: u32,
     refilled: Instant,
     heads: HeadProgress,
 }
@@ -80,6 +86,7 @@ impl FrameBudget {
             head_read: 0,
             payload_left: PREFACE_BYTES,
             credit: CREDIT_MAX,
+            paid_pings: 0,
             refilled: Instant::now(),
             heads: HeadProgress::default(),
         }
@@ -104,7 +111,11 @@ impl FrameBudget {
                 self.payload_left =
                     u32::from_be_bytes([0, self.head[0], self.head[1], self.head[2]]);
                 self.heads.follow(self.head);
-                self.pay(cost(self.head[3], self.head[4], self.payload_left))?;
+                if self.head[3] == PING && self.paid_pings > 0 {
+                    self.paid_pings -= 1;
+                } else {
+                    self.pay(cost(self.head[3], self.head[4], self.payload_left))?;
+                }
             }
         }
         Ok(())
@@ -121,6 +132,12 @@ impl FrameBudget {
         }
         self.credit = self.credit.checked_sub(cost).ok_or(TooManyFrames)?;
         Ok(())
+    }
+
+    /// A response's head pays for one costly frame, such as its priority or its cancellation.
+    fn responded(&mut self, frames: &SentFrames) {
+        self.credit = (self.credit + frames.heads * HIGH_COST).min(CREDIT_MAX);
+        self.paid_pings = (self.paid_pings + frames.data).min(PAID_PINGS_MAX);
     }
 
     fn wrote(&mut self, bytes: usize) {
@@ -147,8 +164,8 @@ const fn cost(kind: u8, flags: u8, length: u32) -> u32 {
 /// Events in a connection's traffic. The reader of a flag or a count clears it.
 #[derive(Debug, Default)]
 pub(super) struct TrafficReport {
-    /// Whether the client has sent a byte.
-    pub(super) has_read: Cell<bool>,
+    /// Whether the client has exceeded its budget.
+    pub(super) has_flooded: Cell<bool>,
     /// Number of streams that h2 has reset as malformed.
     pub(super) rejections: Cell<u32>,
     pub(super) read_bytes: Cell<usize>,
@@ -159,7 +176,7 @@ pub(super) struct TrafficReport {
 pub(crate) struct FloodGuard<T> {
     inner: T,
     budget: FrameBudget,
-    resets: ResetScanner,
+    sent: FrameScanner,
     report: Rc<TrafficReport>,
 }
 
@@ -168,7 +185,7 @@ impl<T> FloodGuard<T> {
         Self {
             inner,
             budget: FrameBudget::new(),
-            resets: ResetScanner::default(),
+            sent: FrameScanner::default(),
             report,
         }
     }
@@ -183,9 +200,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for FloodGuard<T> {
         let before = buf.filled().len();
         let this = &mut *self;
         ready!(Pin::new(&mut this.inner).poll_read(cx, buf))?;
-        this.report.has_read.set(true);
         if let Err(error) = this.budget.take(&buf.filled()[before..]) {
             metrics::counter!("twinsite_proxy_floods_total").increment(1);
+            this.report.has_flooded.set(true);
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, error)));
         }
 
@@ -209,9 +226,11 @@ impl<T: AsyncWrite + Unpin> FloodGuard<T> {
             for buf in bufs {
                 let part = &buf[..left.min(buf.len())];
                 left -= part.len();
-                self.report
-                    .rejections
-                    .set(self.report.rejections.get() + self.resets.scan(part));
+
+                let frames = self.sent.scan(part);
+                self.budget.responded(&frames);
+                let rejections = &self.report.rejections;
+                rejections.set(rejections.get() + frames.rejections);
             }
         }
         written
@@ -257,7 +276,6 @@ mod tests {
 
     const RST_STREAM: u8 = 3;
     const SETTINGS: u8 = 4;
-    const PING: u8 = 6;
 
     fn frame(kind: u8, flags: u8, length: u32) -> Vec<u8> {
         let mut bytes = length.to_be_bytes()[1..].to_vec();
@@ -309,6 +327,29 @@ mod tests {
                 .count();
             assert_eq!(sent, 100);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_pays_for_its_own_control_frames_and_no_others() {
+        let call = SentFrames {
+            heads: 1,
+            data: 1,
+            rejections: 0,
+        };
+        let caused = [frame(PING, 0, 8), frame(RST_STREAM, 0, 4)].concat();
+        let mut budget = begun();
+        for _ in 0..100_000 {
+            budget.responded(&call);
+            budget.take(&caused).unwrap();
+        }
+
+        // A client with a tiny window gets many frames of data, which must pay for no reset.
+        let data = SentFrames { heads: 0, ..call };
+        let is_stopped = (0..2_000).any(|_| {
+            budget.responded(&data);
+            budget.take(&frame(RST_STREAM, 0, 4)).is_err()
+        });
+        assert!(is_stopped);
     }
 
     #[test]

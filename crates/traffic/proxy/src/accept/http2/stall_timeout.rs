@@ -62,9 +62,9 @@ pub(crate) fn current_stream() -> Option<Rc<StreamState>> {
     CURRENT.with_borrow(Clone::clone)
 }
 
-/// Runs a future until it ends or its client stalls for too long. Dropping the unfinished future
-/// resets its stream.
-pub(super) fn with_stall_timeout<F: Future>(future: F) -> impl Future<Output = ()> {
+/// Runs a future until it ends or its client stalls for too long. Returns whether it has ended.
+/// Dropping the unfinished future resets its stream.
+pub(super) fn with_stall_timeout<F: Future>(future: F) -> impl Future<Output = bool> {
     // Boxed, because the runtime moves a task several times when it starts and ends.
     let mut future = Box::pin(future);
     let stream_timeout = Rc::<StreamState>::default();
@@ -74,7 +74,7 @@ pub(super) fn with_stall_timeout<F: Future>(future: F) -> impl Future<Output = (
         let polled = future.as_mut().poll(cx);
         CURRENT.set(None);
         if polled.is_ready() {
-            return Poll::Ready(());
+            return Poll::Ready(true);
         }
 
         let Some(deadline) = stream_timeout.deadline() else {
@@ -86,7 +86,7 @@ pub(super) fn with_stall_timeout<F: Future>(future: F) -> impl Future<Output = (
         if timer.deadline() != deadline {
             timer.as_mut().reset(deadline);
         }
-        timer.as_mut().poll(cx)
+        timer.as_mut().poll(cx).map(|()| false)
     })
 }
 

@@ -2,6 +2,7 @@
 //! connection.
 
 use crate::accept::fair_share::{ClientKey, SharePermit};
+use crate::observe::guards::Guard;
 use crate::route::client_address::Origin;
 use crate::runtime::context::{Context, Core};
 use bytes::Bytes;
@@ -36,6 +37,7 @@ pub(super) fn admit(
     // A node that has lost its lease on the floating IP must not send even a refusal.
     let must_send_refusal = permit.is_none() && context.group.holds();
     if must_send_refusal {
+        Guard::NodeFull.record(Some(context.client.ip()));
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
         response

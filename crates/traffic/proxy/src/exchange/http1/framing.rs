@@ -51,6 +51,8 @@ pub(crate) enum ProtocolViolation {
     TooManyHeaders,
     #[error("too many interim responses came before it")]
     TooManyInterim,
+    #[error("only nginx follows X-Accel-Redirect; let the upstream send the file itself")]
+    AccelRedirect,
     #[error("it switches to a protocol that the client did not request")]
     Upgrade,
     #[error("it is not valid HTTP/2, or its head is larger than proxy.head_bytes_max")]

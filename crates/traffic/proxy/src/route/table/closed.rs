@@ -11,6 +11,9 @@ use super::{Route, RoutingTable};
 use crate::route::match_input::MatchInput;
 use crate::route::path_readings::{Aliases, has_segment, other_targets, with_path};
 use crate::route::rewrite::encode_path;
+use crate::route::rewrite_sources::{pages, sources};
+use http::Uri;
+use twinsite_model::spec::RewriteSpec;
 
 impl RoutingTable {
     /// Whether the route at this index may forward a path with a dot segment. Servers differ in
@@ -48,37 +51,18 @@ impl RoutingTable {
             return None;
         }
 
-        // A reading that is too long cannot be tested, so the flag makes routing reject the
-        // request.
-        let Some(targets) = other_targets(input, &own.rewrites) else {
-            input.memo.has_invalid_target.set(true);
-            return None;
-        };
-
-        // Each reading and its aliases are decoded anew, which costs as much as a search. Beyond
-        // the request's budget, routing rejects the request.
-        let is_affordable = targets
-            .iter()
-            .all(|target| input.memo.may_search(target.path().len()));
-        if !is_affordable {
-            return None;
-        }
-
-        // The tests below overwrite the groups of `path_regex`, which the matched route may need.
+        // The rewrites may need the groups of `path_regex`, which the tests below overwrite.
+        let has_sources = !own.rewrites.is_empty() && earlier.iter().any(|it| it.closes_paths);
+        let rewritten = has_sources.then(|| pages(&own.rewrites, input));
         let captures = input.memo.captures.take();
-        let closed = targets.iter().find_map(|target| {
-            // Unlike an alias, a reading replaces the path in all conditions. `is_for` therefore
-            // gets the reading as both the request and its alias.
-            let input = input.with_uri(target);
-            let takes =
-                |route: &Route| route.is_for(input.host.name(), target.path(), &input, &input);
-            earlier
-                .iter()
-                .position(|route| route.is_closed && takes(route))
-                .or_else(|| closed_alias(earlier, own, &input))
-        });
-        // `targets` has only the other readings. The path as it was sent has aliases too.
-        let closed = closed.or_else(|| closed_alias(earlier, own, input));
+
+        let closed = closed_reading(earlier, own, input)
+            // The readings lack the path as it was sent, which has aliases too.
+            .or_else(|| closed_alias(earlier, own, input))
+            .or_else(|| {
+                let mut pages = rewritten?.into_iter();
+                pages.find_map(|(chain, page)| closed_source(earlier, own, chain, &page, input))
+            });
 
         // A closed route that takes the request keeps its own groups.
         if closed.is_none() {
@@ -86,6 +70,69 @@ impl RoutingTable {
         }
         closed
     }
+}
+
+/// Returns an earlier closed route that matches another reading of the request's path.
+fn closed_reading(earlier: &[Route], own: &Route, input: &MatchInput<'_>) -> Option<usize> {
+    let targets = testable(other_targets(input), input);
+
+    // Each reading and its aliases are decoded anew, which costs as much as a search. Beyond the
+    // request's budget, routing rejects the request.
+    let mut lengths = targets.iter().map(|target| target.path().len());
+    if !lengths.all(|length| input.memo.may_search(length)) {
+        return None;
+    }
+    closed_target(earlier, own, &targets, input)
+}
+
+/// Returns an earlier closed route that matches another path of `own`, which these rewrites would
+/// turn into `result`.
+fn closed_source(
+    earlier: &[Route],
+    own: &Route,
+    rewrites: &[RewriteSpec],
+    result: &Uri,
+    input: &MatchInput<'_>,
+) -> Option<usize> {
+    let closed_for = |result: &Uri| {
+        let takes = |it: &MatchInput<'_>| own.is_for(it.host.name(), it.uri.path(), it, it);
+        let targets = testable(sources(rewrites, result, input, takes), input);
+        closed_target(earlier, own, &targets, input)
+    };
+
+    // A route may close all that a rewrite would strip, as `*.php` does for the suffix `.php`. It
+    // then takes a source of any made-up page. It must not close the paths that need no rewrite.
+    if result.path() == input.uri.path() && closed_for(&Uri::from_static("/-")).is_some() {
+        return None;
+    }
+    closed_for(result)
+}
+
+/// A target that is too long cannot be tested, so a flag makes routing reject the request.
+fn testable(targets: Option<Vec<Uri>>, input: &MatchInput<'_>) -> Vec<Uri> {
+    if targets.is_none() {
+        input.memo.has_invalid_target.set(true);
+    }
+    targets.unwrap_or_default()
+}
+
+/// Returns an earlier closed route that takes one of these targets, or an alias of one.
+fn closed_target(
+    earlier: &[Route],
+    own: &Route,
+    targets: &[Uri],
+    input: &MatchInput<'_>,
+) -> Option<usize> {
+    targets.iter().find_map(|target| {
+        // Unlike an alias, such a target replaces the path in all conditions. `is_for` therefore
+        // gets it as both the request and its alias.
+        let input = input.with_uri(target);
+        let takes = |route: &Route| route.is_for(input.host.name(), target.path(), &input, &input);
+        earlier
+            .iter()
+            .position(|route| route.is_closed && takes(route))
+            .or_else(|| closed_alias(earlier, own, &input))
+    })
 }
 
 /// Returns an earlier closed route that matches another name of the page that `own` would serve.

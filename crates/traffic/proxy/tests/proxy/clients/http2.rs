@@ -267,3 +267,26 @@ async fn a_stalled_stream_releases_its_upstream() {
     assert_eq!(code.len(), 4);
     until("its request is over", || bench.proxy.load().requests == 0).await;
 }
+
+#[tokio::test]
+async fn a_client_may_answer_each_response_with_a_ping() {
+    let mut proxy = TestProxy::new(&[("one", upstream("one").await)]).await;
+    let mut stream = connected(&mut proxy, &Certificate::new("meet", HOST)).await;
+    let large_window = frame(8, 0, 0, &(1_u32 << 30).to_be_bytes());
+    let greeting = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &large_window].concat();
+    stream.write_all(&greeting).await.unwrap();
+
+    // `GET https://x/missing`, which the proxy answers itself.
+    let head = [&[0x82, 0x87, 0x04, 8][..], b"/missing", &[0x01, 1, b'x']].concat();
+    for id in (1..10_000).step_by(2) {
+        let call = [frame(PING, 0, 0, &[0; 8]), frame(HEADERS, 0x05, id, &head)];
+        stream.write_all(&call.concat()).await.unwrap();
+
+        let mut read = [0xff; 9];
+        while read[3] != DATA {
+            stream.read_exact(&mut read).await.unwrap();
+            let length = u32::from_be_bytes([0, read[0], read[1], read[2]]) as usize;
+            stream.read_exact(&mut vec![0; length]).await.unwrap();
+        }
+    }
+}

@@ -383,3 +383,29 @@ async fn a_client_without_a_handshake_is_disconnected() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn silent_and_stalled_clients_hold_no_turn_of_the_handshakes() {
+    use tokio::io::AsyncWriteExt as _;
+
+    let certificate = Certificate::new("meet", HOST);
+    let mut proxy = TestProxy::new(&[("one", upstream("one").await)]).await;
+    proxy.enable_tls(&[&certificate]).await;
+    let config = certificate.trusted(&[]);
+
+    let name = ServerName::try_from(HOST).unwrap();
+    let mut session = rustls::ClientConnection::new(Arc::clone(&config), name).unwrap();
+    let mut hello = Vec::new();
+    session.write_tls(&mut hello).unwrap();
+
+    // Each kind outnumbers the turns of both cores.
+    let mut others = Vec::new();
+    for sent in [&[][..], &hello[..10], &hello] {
+        for _ in 0..80 {
+            let mut stream = TcpStream::connect(proxy.floating).await.unwrap();
+            stream.write_all(sent).await.unwrap();
+            others.push(stream);
+        }
+    }
+    tls_handshake(proxy.floating, &config, HOST).await.unwrap();
+}

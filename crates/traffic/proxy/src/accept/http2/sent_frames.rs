@@ -1,25 +1,34 @@
-//! Finds the requests that h2 rejects as malformed. It reports them only to the client, by a stream
-//! reset.
+//! Follows the frames that h2 writes to a client. h2 reports a malformed request only there, by a
+//! stream reset.
 
 const HEAD_BYTES: usize = 9;
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 /// Size of a reset: the frame header and an error code.
 const RESET_BYTES: usize = HEAD_BYTES + 4;
 const PROTOCOL_ERROR: [u8; 4] = [0, 0, 0, 1];
 
-/// Follows the frames that are written to a client.
+/// Numbers of written frames.
 #[derive(Debug, Default)]
-pub(super) struct ResetScanner {
+pub(super) struct SentFrames {
+    /// Resets with `PROTOCOL_ERROR`.
+    pub(super) rejections: u32,
+    pub(super) heads: u32,
+    pub(super) data: u32,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct FrameScanner {
     frame: [u8; RESET_BYTES],
     filled: usize,
     payload_left: usize,
 }
 
-impl ResetScanner {
-    /// Consumes the next written bytes. Returns the number of resets with `PROTOCOL_ERROR` that end
-    /// in them.
-    pub(super) fn scan(&mut self, mut bytes: &[u8]) -> u32 {
-        let mut found = 0;
+impl FrameScanner {
+    /// Consumes the next written bytes, and counts the frames in them.
+    pub(super) fn scan(&mut self, mut bytes: &[u8]) -> SentFrames {
+        let mut found = SentFrames::default();
         loop {
             let skipped = bytes.len().min(self.payload_left);
             self.payload_left -= skipped;
@@ -31,9 +40,11 @@ impl ResetScanner {
             bytes = rest;
             self.filled += 1;
             if self.filled == RESET_BYTES {
-                found += u32::from(self.frame[HEAD_BYTES..] == PROTOCOL_ERROR);
+                found.rejections += u32::from(self.frame[HEAD_BYTES..] == PROTOCOL_ERROR);
                 self.filled = 0;
             } else if self.filled == HEAD_BYTES && self.frame[3] != RST_STREAM {
+                found.heads += u32::from(self.frame[3] == HEADERS);
+                found.data += u32::from(self.frame[3] == DATA);
                 self.payload_left =
                     u32::from_be_bytes([0, self.frame[0], self.frame[1], self.frame[2]]) as usize;
                 self.filled = 0;
@@ -61,8 +72,8 @@ mod tests {
                 .iter()
                 .flat_map(|code| [&reset(*code)[..], &data].concat())
                 .collect();
-            let mut scanner = ResetScanner::default();
-            let found: u32 = bytes.chunks(piece).map(|piece| scanner.scan(piece)).sum();
+            let mut scanner = FrameScanner::default();
+            let found: u32 = bytes.chunks(piece).map(|piece| scanner.scan(piece).rejections).sum();
             proptest::prop_assert_eq!(
                 found,
                 codes.iter().map(|code| u32::from(*code == 1)).sum::<u32>()

@@ -1,0 +1,182 @@
+//! Upstreams that differ from what a proxy may assume.
+
+use crate::fixture::{SOON, TestProxy, ask, get, read_until, scripted, serve};
+use crate::routing::routes::{header, with_routes};
+use futures_util::future::join_all;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::Barrier;
+use tokio::time::{sleep, timeout};
+use twinsite_model::spec::UpstreamProtocol;
+
+/// Starts a server that authenticates connections. It responds with 200 after both steps of a login.
+async fn windows_server() -> SocketAddr {
+    scripted(async |mut stream: TcpStream| {
+        let (reader, mut writer) = stream.split();
+        let mut lines = BufReader::new(reader).lines();
+        let mut steps = 0;
+        while let Ok(Some(line)) = lines.next_line().await {
+            steps += u32::from(line.ends_with(&format!(" step-{steps}")));
+            if line.is_empty() {
+                let status = if steps == 2 { 200 } else { 401 };
+                let response = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n");
+                writer.write_all(response.as_bytes()).await.unwrap();
+            }
+        }
+    })
+    .await
+}
+
+async fn status(client: &mut TcpStream, lines: &str) -> String {
+    let request = format!("GET / HTTP/1.1\r\nHost: a\r\n{lines}\r\n");
+    client.write_all(request.as_bytes()).await.unwrap();
+    String::from_utf8_lossy(&read_until(client, b"\r\n\r\n").await[9..12]).into_owned()
+}
+
+#[tokio::test]
+async fn a_login_of_a_connection_serves_only_its_client() {
+    let servers = [
+        ("one", windows_server().await),
+        ("two", windows_server().await),
+    ];
+    let proxy = with_routes(&servers, "{ name = 'all', balance = 'round_robin' }").await;
+
+    for scheme in ["NTLM", "negotiate"] {
+        let mut anna = TcpStream::connect(proxy.own).await.unwrap();
+        let step = |number| format!("Authorization: {scheme} step-{number}\r\n");
+        assert_eq!(status(&mut anna, &step(0)).await, "401");
+        assert_eq!(status(&mut anna, &step(1)).await, "200");
+
+        for _ in 0..20 {
+            let mut stranger = TcpStream::connect(proxy.own).await.unwrap();
+            assert_eq!(status(&mut stranger, "").await, "401");
+            assert_eq!(status(&mut anna, "").await, "200");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_server_with_few_streams_gets_more_connections() {
+    const CALLS: usize = 30;
+
+    // No call ends before all have arrived.
+    let arrived = Arc::new(Barrier::new(CALLS));
+    let upstream = scripted(move |stream| {
+        let arrived = Arc::clone(&arrived);
+        async move {
+            let mut builder = h2::server::Builder::new();
+            let handshake = builder.max_concurrent_streams(2).handshake(stream);
+            let Ok(mut connection): Result<h2::server::Connection<_, bytes::Bytes>, _> =
+                handshake.await
+            else {
+                return;
+            };
+            while let Some(Ok((_, mut reply))) = connection.accept().await {
+                let arrived = Arc::clone(&arrived);
+                tokio::spawn(async move {
+                    arrived.wait().await;
+                    reply.send_response(http::Response::new(()), true).unwrap();
+                });
+            }
+        }
+    });
+    let proxy = TestProxy::with(&[("one", upstream.await)], |spec| {
+        spec.upstreams[0].protocol = UpstreamProtocol::H2c;
+    })
+    .await;
+
+    let request = get("/web/");
+    for response in join_all((0..CALLS).map(|_| ask(proxy.own, &request))).await {
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    }
+}
+
+/// Starts a server whose kernel drops the connection attempts of the next 500 ms.
+pub(crate) async fn losing_first_packet<S: Future<Output = ()> + Send + 'static>(
+    script: fn(TcpStream) -> S,
+) -> SocketAddr {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let listener = socket.listen(1).unwrap();
+    let address = listener.local_addr().unwrap();
+
+    let mut queued = Vec::new();
+    while let Ok(stream) = timeout(Duration::from_millis(200), TcpStream::connect(address)).await {
+        queued.push(stream);
+    }
+    tokio::spawn(async move {
+        sleep(Duration::from_millis(500)).await;
+        while let Ok(Ok((stream, _))) = timeout(SOON, listener.accept()).await {
+            tokio::spawn(script(stream));
+        }
+        drop(queued);
+    });
+    address
+}
+
+#[tokio::test]
+async fn the_only_upstream_gets_a_second_attempt_after_a_lost_packet() {
+    let upstream = losing_first_packet(|stream| serve("one", stream)).await;
+    let route = "{ name = 'all', connect_timeout = '900ms' }";
+    let proxy = with_routes(&[("one", upstream)], route).await;
+
+    let response = ask(proxy.own, &get("/")).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
+/// Starts a server that sends one response head, without a body.
+async fn responding(head: &'static str) -> SocketAddr {
+    scripted(move |mut stream| async move {
+        read_until(&mut stream, b"\r\n\r\n").await;
+        let response = format!("HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+        stream.write_all(response.as_bytes()).await.unwrap();
+    })
+    .await
+}
+
+#[tokio::test]
+async fn only_a_trusted_proxy_gets_an_internal_redirect() {
+    let upstream = responding("200 OK\r\nX-Accel-Redirect: /files/a").await;
+    let mut proxy = TestProxy::new(&[("one", upstream)]).await;
+    let response = ask(proxy.own, &get("/web/")).await;
+    assert!(response.starts_with("HTTP/1.1 502") && !response.contains("/files/a"));
+
+    proxy.change(|spec, _| spec.proxy.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()]);
+    let response = ask(proxy.own, &get("/web/")).await;
+    assert_eq!(header(&response, "x-accel-redirect"), ["/files/a"]);
+}
+
+#[tokio::test]
+async fn only_its_author_gives_an_error_a_lifetime() {
+    const YEAR: &str = "max-age=31536000";
+
+    let upstreams = [
+        ("good", responding("200 OK").await),
+        (
+            "missing",
+            responding("404 X\r\nCache-Control: max-age=5").await,
+        ),
+        ("dead", crate::fixture::reserved_address()),
+    ];
+    let cors = "response_headers.set.Access-Control-Allow-Origin = '*'";
+    let lasting = format!("{cors}, response_headers.set.Cache-Control = '{YEAR}'");
+
+    for (keys, headers, expected) in [
+        ("upstreams = ['good']", &*lasting, YEAR),
+        ("upstreams = ['dead']", &lasting, "no-store"),
+        ("upstreams = ['missing']", &lasting, "no-store"),
+        ("upstreams = ['missing']", cors, "max-age=5"),
+        ("files.root = '/nonexistent'", &lasting, "no-store"),
+        ("respond.status = 410", &lasting, YEAR),
+    ] {
+        let route = format!("{{ name = 'all', {keys}, {headers} }}");
+        let proxy = with_routes(&upstreams, &route).await;
+
+        let response = ask(proxy.own, &get("/a.js")).await;
+        assert_eq!(header(&response, "cache-control"), [expected], "{route}");
+        assert_eq!(header(&response, "access-control-allow-origin"), ["*"]);
+    }
+}
