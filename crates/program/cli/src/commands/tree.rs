@@ -95,7 +95,7 @@ pub enum CliCommand {
     Sim(SimArguments),
     /// Create the folder of a new cluster: its certificate authority, its cluster.toml and the
     /// files for each host
-    Init(InitArguments),
+    Init(Box<InitArguments>),
     /// Set up or update all hosts through SSH: the package, the files of the cluster folder, Redis
     /// and the firewall
     Deploy(DeployArguments),

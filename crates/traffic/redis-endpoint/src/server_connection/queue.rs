@@ -103,7 +103,9 @@ impl Queue {
                 WatchNeed::Fail => {
                     let failed = self.requests.remove(self.sent);
                     self.recount();
-                    failed.into_iter().for_each(|it| it.fail(WATCH_LOST));
+                    for request in failed {
+                        request.fail(WATCH_LOST);
+                    }
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Warns of rewrites through which a request may reach a closed page unnoticed.
 
 use super::findings::{Findings, key};
-use crate::spec::{ClusterSpec, RewriteAction, RouteSpec, STRIPS_UNDONE_MAX};
+use crate::spec::{ClusterSpec, RewriteAction, RewriteSpec, RouteSpec, STRIPS_UNDONE_MAX};
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let mut closing: Vec<&RouteSpec> = Vec::new();
@@ -29,7 +29,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
 /// Whether the proxy finds all paths that the route's rewrites turn into a given one.
 fn can_be_undone(route: &RouteSpec) -> bool {
     let mut strips = usize::from(route.strip_prefix.is_some());
-    for action in route.rewrite.iter().filter_map(|it| it.action()) {
+    for action in route.rewrite.iter().filter_map(RewriteSpec::action) {
         match action {
             RewriteAction::StripPrefix(_) | RewriteAction::StripSuffix(_) => strips += 1,
             RewriteAction::To(to) if to.has_fixed_path() || to.text_around_path().is_some() => {}
