@@ -89,6 +89,19 @@ async fn rooms_go_to_the_other_site_one_after_the_other() {
     assert_eq!(draining(), 0);
     load.stop().await;
 
+    // The next meeting in an empty room must not return to the emptied site.
+    wait_until("all have left", SOON, || seen(&lab, "sbg") == (0, 0));
+    lab.ask(&["sessions", "move", "--to", "gra", "--within", "0s"])
+        .assert_success();
+    wait_until("all rooms are at gra", SOON, || {
+        let shown = lab.ask(&["sessions", "--json"]).json();
+        let rooms = shown["rooms"].as_array().unwrap().iter();
+        rooms
+            .filter(|room| room["upstream"].as_str().unwrap().starts_with("gra"))
+            .count()
+            == ROOMS
+    });
+
     let nowhere = lab.ask(&["sessions", "move", "--to", "wit", "--within", "1s"]);
     assert_eq!(nowhere.code, 2, "{nowhere:?}");
 }

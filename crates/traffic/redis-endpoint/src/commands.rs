@@ -29,9 +29,12 @@ pub(crate) enum CommandClass {
     DefinesScript { at: usize, once: bool },
     /// Calls a script by its digest: forwarded at most once.
     CallsScript,
-    /// Publishes a message: forwarded at most once. If no server answers, the client is told that
-    /// no subscriber received the message.
+    /// Publishes a message: forwarded at most once.
     Publish,
+    /// A read with a cursor in the argument at this position.
+    Scan { cursor_at: usize },
+    /// A read that waits after a change of the server, so it needs a connection of its own.
+    CountsSubscribers,
     /// Begins or ends a transaction or a watch.
     Transaction(TransactionCommand),
     /// Adds subscriptions.
@@ -90,6 +93,9 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
     upper.make_ascii_uppercase();
 
     match &*upper {
+        b"SCAN" => CommandClass::Scan { cursor_at: 1 },
+        b"HSCAN" | b"SSCAN" | b"ZSCAN" => CommandClass::Scan { cursor_at: 2 },
+        b"PUBSUB" => CommandClass::CountsSubscribers,
         name if is_read(name) => CommandClass::Repeatable,
         // A condition such as `NX` makes a repetition reply or act differently.
         b"SET" => classify_set(arguments),
@@ -175,7 +181,7 @@ pub(crate) fn only_reads(mut command: CommandArguments<'_>) -> bool {
         )
 }
 
-/// Whether the command with this name in upper case is a read that needs no special handling.
+/// Whether the command with this name in upper case only reads, and never blocks.
 #[inline]
 #[expect(
     clippy::match_like_matches_macro,
@@ -263,7 +269,6 @@ mod tests {
             "set sess:a {} ex 3600",
             "EXPIRE sess:a 3600",
             "DEL sess:a",
-            "SCAN 0 MATCH sess:* COUNT 100",
             "MGET sess:a sess:b",
         ] {
             assert_eq!(of(line), CommandClass::Repeatable, "{line}");

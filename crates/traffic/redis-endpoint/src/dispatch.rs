@@ -141,6 +141,7 @@ impl Dispatcher {
             CommandClass::Local(LocalCommand::Select) => self.dedicated.is_some(),
             CommandClass::Transaction(TransactionCommand::Watch)
             | CommandClass::Unshared
+            | CommandClass::CountsSubscribers
             | CommandClass::Blocking(_) => self.dedicated.is_none(),
             // A message must not be published before the same client's subscription has arrived.
             CommandClass::Publish => self
@@ -179,8 +180,8 @@ impl Dispatcher {
     /// `session.must_close` afterwards. The command's timeout runs from `received_at`.
     pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
         use CommandClass::{
-            Blocking, CallsScript, DefinesScript, Local, Nothing, Once, Publish, Refused,
-            Repeatable, Subscribe, Undecided, Unshared, Unsubscribe,
+            Blocking, CallsScript, CountsSubscribers, DefinesScript, Local, Nothing, Once, Publish,
+            Refused, Repeatable, Scan, Subscribe, Undecided, Unshared, Unsubscribe,
         };
 
         let name = || printable_name(CommandArguments::of(&message).next().unwrap_or_default());
@@ -195,8 +196,10 @@ impl Dispatcher {
                 self.take(message, if once { Once } else { Repeatable }, received_at);
             }
             (CallsScript, _) => self.call_script(message, received_at),
-            // Redis does not block within a transaction, so the command is an ordinary one.
-            (Blocking(_), Some(_)) => self.take(message, Once, received_at),
+            // These are ordinary commands within a transaction, in which Redis does not block.
+            (Blocking(_) | Scan { .. } | CountsSubscribers, Some(_)) => {
+                self.take(message, Once, received_at)
+            }
             (Unshared | Undecided(_), _) => {
                 self.dedicate();
                 self.take(message, Once, received_at);
@@ -254,6 +257,15 @@ impl Dispatcher {
             (Publish, None) => {
                 self.server
                     .submit(Request::publish(message, received_at, &self.outbox));
+            }
+            (Scan { cursor_at }, None) => {
+                let request = Request::scan(message, cursor_at, received_at, &self.outbox);
+                self.server.submit(request);
+            }
+            (CountsSubscribers, None) => {
+                self.dedicate();
+                let request = Request::count_subscribers(message, received_at, &self.outbox);
+                self.server.submit(request);
             }
             (Repeatable | Once, None) => self.server.submit(Request::new(
                 message,

@@ -5,6 +5,7 @@ use crate::blocking::{BlockingCommand, last_id};
 use crate::commands::{CommandClass, classify};
 use crate::frame::{CommandArguments, RespError, Scanner, command};
 use crate::handshake::ClientIdentity;
+use crate::request::ServerTag;
 use bytes::BytesMut;
 use std::time::Instant;
 
@@ -38,6 +39,7 @@ pub fn check_commands(bytes: &[u8], step: usize) {
         let words: Vec<_> = CommandArguments::of(message).collect();
         if !words.is_empty() {
             assert_eq!(command(words.iter().copied()), message);
+            ServerTag::default().untag_command(message, 1);
             if let CommandClass::Blocking(syntax) = classify(CommandArguments::of(message)) {
                 let mut blocking = BlockingCommand::new(message, syntax);
                 let mut out = BytesMut::new();
@@ -58,6 +60,7 @@ pub fn check_replies(bytes: &[u8], step: usize) {
         crate::subscriber::parse(reply);
         ClientIdentity::parse(reply);
         last_id(reply);
+        ServerTag::default().tag_reply(reply);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The handshake at the start of every server connection.
 
 use crate::frame::{Protocol, Scanner, command};
+use crate::request::ServerTag;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason};
@@ -44,6 +45,8 @@ pub(crate) struct Greeting {
     pub(crate) identity: Option<ClientIdentity>,
     /// Whether the server has confirmed that the former connection is closed.
     pub(crate) has_killed: bool,
+    /// `None` if an ACL forbids `INFO`.
+    pub(crate) process: Option<ServerTag>,
 }
 
 /// Authenticates, sets the connection up, and checks that the server responds.
@@ -81,6 +84,7 @@ pub(crate) async fn handshake(
     }
     commands.push(vec![b"CLIENT", b"SETNAME", b"twinsite-endpoint"]);
     commands.push(vec![b"CLIENT", b"INFO"]);
+    commands.push(vec![b"INFO", b"server"]);
     if let Some(ClientIdentity { id, address }) = kill {
         commands.push(vec![
             b"CLIENT",
@@ -127,10 +131,17 @@ pub(crate) async fn handshake(
         match words[..] {
             [b"CLIENT", b"INFO"] => greeting.identity = ClientIdentity::parse(&reply),
             [b"CLIENT", b"KILL", ..] => greeting.has_killed = reply.starts_with(b":"),
+            [b"INFO", _] => greeting.process = run_id(&reply).map(ServerTag::of),
             _ => {}
         }
     }
     Ok(greeting)
+}
+
+/// Returns the random name of the server's process, from a reply to `INFO`.
+fn run_id(reply: &[u8]) -> Option<&[u8]> {
+    let mut lines = reply.split(|byte| *byte == b'\n');
+    lines.find_map(|line| line.strip_prefix(b"run_id:"))
 }
 
 /// Fails if the reply to a command of the handshake shows that the server is unusable.
@@ -141,8 +152,8 @@ fn check_reply(command_name: &[u8], answer: &[u8]) -> Result<(), StoreDownReason
             (b"AUTH", _) | (_, b"NOAUTH" | b"WRONGPASS") => Err(StoreDownReason::Authentication),
             (_, b"LOADING") => Err(StoreDownReason::Loading),
             (_, b"BUSY") => Err(StoreDownReason::ResponseTimeout),
-            // `CLIENT` fails on old servers, and for users without the permission.
-            (b"CLIENT", _) => Ok(()),
+            // These fail on old servers, and for users without the permission.
+            (b"CLIENT" | b"INFO", _) => Ok(()),
             _ => Err(StoreDownReason::Refusing),
         };
     }

@@ -73,7 +73,7 @@ impl RedisEndpoint {
             caches: RefCell::default(),
             counters: Rc::default(),
             scripts: Rc::default(),
-            watch_gate: Rc::default(),
+            state: Rc::default(),
             replication_check: subscriber::ReplicationCheck::default(),
             classifier: ServerClassifier::new(room_store_key(cluster)),
             clients: Cell::new(0),
@@ -107,7 +107,7 @@ impl RedisEndpoint {
     /// Lets the open watches finish, for at most a second. New watches wait meanwhile, and all
     /// other commands go on. Revoke the route immediately afterwards, without an `await`.
     pub async fn finish_watches(&self) {
-        let _closed = self.0.watch_gate.close();
+        let _closed = self.0.state.watch_gate.close();
         let has_server = || matches!(*self.0.route.borrow(), Route::To { .. });
         let has_open_watch = || {
             let connections = self.0.all.borrow();

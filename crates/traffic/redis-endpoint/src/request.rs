@@ -1,5 +1,9 @@
 //! A client's command on its way to a server, with the place for its reply.
 
+mod cursor;
+
+pub(crate) use cursor::ServerTag;
+
 use crate::blocking::{BlockingCommand, BlockingSyntax};
 use crate::commands::only_reads;
 use crate::frame::{CommandArguments, Scanner};
@@ -40,6 +44,13 @@ enum RequestKind {
     Plain,
     /// A published message.
     Publish,
+    /// A command with a cursor at this position, and the server that it was last sent to.
+    Scan {
+        cursor_at: usize,
+        server: ServerTag,
+    },
+    /// `PUBSUB`.
+    CountSubscribers,
     /// A command that may wait at the server.
     Blocking(Box<BlockingCommand>),
     /// A query of the endpoint. The client gets an empty reply, which wakes the client's task.
@@ -89,6 +100,30 @@ impl Request {
         Self {
             kind: RequestKind::Publish,
             ..Self::new(message, 1, true, received_at, outbox)
+        }
+    }
+
+    pub(crate) fn scan(
+        message: Bytes,
+        cursor_at: usize,
+        received_at: Instant,
+        outbox: &Rc<Outbox>,
+    ) -> Self {
+        let server = ServerTag::default();
+        Self {
+            kind: RequestKind::Scan { cursor_at, server },
+            ..Self::new(message, 1, false, received_at, outbox)
+        }
+    }
+
+    pub(crate) fn count_subscribers(
+        message: Bytes,
+        received_at: Instant,
+        outbox: &Rc<Outbox>,
+    ) -> Self {
+        Self {
+            kind: RequestKind::CountSubscribers,
+            ..Self::new(message, 1, false, received_at, outbox)
         }
     }
 
@@ -188,6 +223,11 @@ impl Request {
     }
 
     #[inline]
+    pub(crate) const fn counts_subscribers(&self) -> bool {
+        matches!(self.kind, RequestKind::CountSubscribers)
+    }
+
+    #[inline]
     pub(crate) const fn watch_step(&self) -> Option<WatchStep<'_>> {
         match &self.kind {
             RequestKind::Watch(watch) => Some(WatchStep::Extend(watch)),
@@ -218,8 +258,12 @@ impl Request {
 
     /// Appends the request to the output for the server.
     #[inline]
-    pub(crate) fn encode(&mut self, out: &mut BytesMut) {
+    pub(crate) fn encode(&mut self, out: &mut BytesMut, to: ServerTag) {
         match &mut self.kind {
+            RequestKind::Scan { cursor_at, server } => {
+                *server = to;
+                out.extend_from_slice(&to.untag_command(&self.message, *cursor_at));
+            }
             RequestKind::Blocking(blocking) => blocking.encode(Instant::now(), out),
             _ => out.extend_from_slice(&self.message),
         }
@@ -321,10 +365,12 @@ impl Request {
     /// Delivers the replies to the next commands.
     #[inline]
     pub(crate) fn answer_some(&mut self, answers: &[u8], commands: usize, flush: Flush) {
-        let checked = self
-            .may_have_run
-            .then(|| self.without_false_counts(answers));
-        let mut answers = checked.as_deref().unwrap_or(answers);
+        let edited = match self.kind {
+            RequestKind::Scan { server, .. } => server.tag_reply(answers),
+            _ if self.may_have_run => Some(self.without_false_counts(answers)),
+            _ => None,
+        };
+        let mut answers = edited.as_deref().unwrap_or(answers);
 
         match &self.kind {
             RequestKind::Query(reply) => {

@@ -6,6 +6,7 @@
 
 mod exchange;
 mod queue;
+mod server_change;
 
 use crate::blocking::BlockingCommand;
 use crate::counts::{CommandCounters, RedisEndpointStats, add};
@@ -13,13 +14,14 @@ use crate::frame::Protocol;
 use crate::handshake::{ClientIdentity, Greeting, HandshakeOptions, handshake};
 use crate::options::RedisEndpointOptions;
 use crate::refusals::RefusalHistory;
-use crate::request::{Request, UNKNOWN_OUTCOME};
+use crate::request::{Request, ServerTag, UNKNOWN_OUTCOME};
 use crate::route::Route;
 use crate::scripts::Scripts;
 use crate::stale_cache::StaleCache;
 use crate::watch::WatchGate;
 use exchange::Exchange;
 use queue::Queue;
+use server_change::ServerChange;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -37,6 +39,13 @@ const STALE_AFTER: Duration = Duration::from_secs(2);
 
 /// The stale cache of one database, if stale replies are enabled. All its connections share it.
 pub(crate) type SharedCache = Rc<RefCell<Option<StaleCache>>>;
+
+/// The state that all server connections of an endpoint share.
+#[derive(Default)]
+pub(crate) struct SharedState {
+    pub(crate) watch_gate: WatchGate,
+    server_change: ServerChange,
+}
 
 /// Why a connection is no longer usable.
 enum ServerDisconnect {
@@ -85,7 +94,7 @@ pub(crate) struct ServerConnection {
     counters: Rc<CommandCounters>,
     /// The clients' Lua scripts, and whether the server has them. All connections share them.
     scripts: Rc<Scripts>,
-    watch_gate: Rc<WatchGate>,
+    shared: Rc<SharedState>,
     cache: SharedCache,
     /// Number of lost connections and failed attempts.
     disconnects: Cell<u64>,
@@ -101,7 +110,7 @@ impl ServerConnection {
         cache: SharedCache,
         stop: &CancellationToken,
         options: RedisEndpointOptions,
-        (counters, scripts, watch_gate): (&Rc<CommandCounters>, &Rc<Scripts>, &Rc<WatchGate>),
+        (counters, scripts, shared): (&Rc<CommandCounters>, &Rc<Scripts>, &Rc<SharedState>),
         route: watch::Receiver<Route>,
     ) -> Rc<Self> {
         let connection = Rc::new(Self {
@@ -117,7 +126,7 @@ impl ServerConnection {
             refusals: RefCell::default(),
             counters: Rc::clone(counters),
             scripts: Rc::clone(scripts),
-            watch_gate: Rc::clone(watch_gate),
+            shared: Rc::clone(shared),
             cache,
             disconnects: Cell::new(0),
         });
@@ -363,6 +372,12 @@ impl ServerConnection {
 
         let (stream, greeting) = connected?;
         *abandoned = None;
+
+        // Without the permission for `INFO`, only the address tells servers apart.
+        let by_address = || ServerTag::of(server.to_string().as_bytes());
+        let tag = greeting.process.unwrap_or_else(by_address);
+        self.queue.borrow_mut().server = tag;
+        self.shared.server_change.record_connection(tag);
         Ok((stream, greeting.identity))
     }
 

@@ -6,10 +6,9 @@ use crate::options::RedisEndpointOptions;
 use crate::queries::ServerClassifier;
 use crate::route::Route;
 use crate::scripts::Scripts;
-use crate::server_connection::{ServerConnection, SharedCache};
+use crate::server_connection::{ServerConnection, SharedCache, SharedState};
 use crate::stale_cache::StaleCache;
 use crate::subscriber::ReplicationCheck;
-use crate::watch::WatchGate;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
@@ -26,7 +25,7 @@ pub(crate) struct ServerConnections {
     pub(crate) caches: RefCell<BTreeMap<u8, SharedCache>>,
     pub(crate) counters: Rc<CommandCounters>,
     pub(crate) scripts: Rc<Scripts>,
-    pub(crate) watch_gate: Rc<WatchGate>,
+    pub(crate) state: Rc<SharedState>,
     pub(crate) replication_check: ReplicationCheck,
     pub(crate) classifier: ServerClassifier,
     pub(crate) clients: Cell<u32>,
@@ -66,7 +65,7 @@ impl ServerConnections {
             cache,
             stop,
             options,
-            (&self.counters, &self.scripts, &self.watch_gate),
+            (&self.counters, &self.scripts, &self.state),
             self.route.clone(),
         );
         let mut all = self.all.borrow_mut();

@@ -10,7 +10,7 @@ pub(crate) mod redis_arguments;
 pub(crate) mod rehearse;
 pub(crate) mod sessions;
 pub(crate) mod sessions_arguments;
-mod sessions_move;
+pub(crate) mod sessions_move;
 mod tcp_servers;
 pub(crate) mod upstreams;
 pub(crate) mod whole_sites;

@@ -679,13 +679,12 @@ impl ApiBackend for NodeBackend {
     ) -> BoxFuture<'a, Result<UpstreamName, ApiError>> {
         async move {
             let state = self.shared.node.raft.state();
-            let target = state.spec.as_ref().and_then(|spec| spec.upstream(&to));
-            if target.is_none() {
+            let Some(target) = state.spec.as_ref().and_then(|spec| spec.upstream(&to)) else {
                 return Err(ApiError::new(
                     ErrorReason::UnknownUpstream,
                     Refusal::UnknownUpstream(to).to_string(),
                 ));
-            }
+            };
 
             // Without this check, `place` would create a pin for an unknown room.
             let is_placed = self.shared.sessions.is_placed(room).await;
@@ -698,6 +697,10 @@ impl ApiBackend for NodeBackend {
                     "{to} is {}, so no room can move there",
                     state.verdict(&to).as_str()
                 );
+                return Err(ApiError::new(ErrorReason::RuleForbids, why));
+            }
+            if state.lacks_media(&target.media_nodes) {
+                let why = format!("{to} has no working media node, so no room can move there");
                 return Err(ApiError::new(ErrorReason::RuleForbids, why));
             }
 

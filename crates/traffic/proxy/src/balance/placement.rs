@@ -44,7 +44,10 @@ impl<'t> RoomLookup<'_, 't> {
     }
 
     async fn stays_at(&self, upstream: &Upstream) -> bool {
-        if self.table.keeps_rooms(self.route, upstream) {
+        // An empty room has no chat to lose, so its next meeting goes where calls work.
+        if self.table.keeps_rooms(self.route, upstream)
+            && !self.table.is_worse_for_calls(self.route, upstream)
+        {
             return true;
         }
         if upstream.load.is_lost_or_overdue() {

@@ -391,6 +391,12 @@ impl RoutingTable {
         self.set_keeps_rooms(route.selection.set, upstream)
     }
 
+    /// Whether the upstream lacks a working media node, while another one of the route is healthy.
+    pub(crate) fn is_worse_for_calls(&self, route: &Route, upstream: &Upstream) -> bool {
+        self.state.lacks_media(&upstream.media_nodes)
+            && self.sets[route.selection.set].has_healthy_member()
+    }
+
     fn set_keeps_rooms(&self, set: usize, upstream: &Upstream) -> bool {
         let set = &self.sets[set];
         if self.unhealthy.contains_key(&upstream.index) {

@@ -69,6 +69,36 @@ async fn a_deadline_moves_a_room_but_only_to_a_healthy_upstream() {
 }
 
 #[tokio::test]
+async fn only_an_empty_room_leaves_a_server_without_media() {
+    let upstreams = [
+        ("one", upstream("one").await),
+        ("two", upstream("two").await),
+        ("media", upstream("media").await),
+    ];
+    let mut bench = TestProxy::new(&upstreams).await;
+    bench.change(|spec, _| spec.upstreams[0].media_nodes = vec![name("media")]);
+    bench.set_verdict("two", Verdict::Unhealthy);
+    bench.set_verdict("media", Verdict::Unhealthy);
+    let mut first = websocket(bench.floating, ROOM).await;
+    assert_eq!(next_text(&mut first).await.unwrap(), "one");
+
+    bench.set_verdict("two", Verdict::Healthy);
+    let mut second = websocket(bench.floating, ROOM).await;
+    assert_eq!(next_text(&mut second).await.unwrap(), "one");
+    assert!(is_open(&mut first).await);
+
+    drop((first, second));
+    let emptied = async {
+        while !bench.proxy.live_rooms().is_empty() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(SOON, emptied).await.unwrap();
+    let mut next_meeting = websocket(bench.floating, ROOM).await;
+    assert_eq!(next_text(&mut next_meeting).await.unwrap(), "two");
+}
+
+#[tokio::test]
 async fn a_deadline_ends_an_event_stream() {
     let endless = scripted(async |mut stream: TcpStream| {
         read_until(&mut stream, b"\r\n\r\n").await;

@@ -202,7 +202,8 @@ impl<'a> Exchange<'a> {
         if !queue.is_awaiting() {
             self.silent_since = Instant::now();
         }
-        queue.gather(&mut self.out, &self.connection.watch_gate);
+        let shared = &self.connection.shared;
+        queue.gather(&mut self.out, &shared.watch_gate, &shared.server_change);
     }
 
     /// Writes queued commands until none is left, or the socket is full. Both cases give `Ok`.

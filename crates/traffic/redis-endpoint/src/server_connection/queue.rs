@@ -3,10 +3,11 @@
 //! The sent requests are at the front. Redis replies in order, so each reply belongs to the first
 //! of them, the *awaited* request.
 
+use super::server_change::ServerChange;
 use crate::blocking::BlockingCommand;
 use crate::frame::Scanner;
 use crate::outbox::Flush;
-use crate::request::{Outcome, Request};
+use crate::request::{Outcome, Request, ServerTag};
 use crate::watch::{WATCH_LOST, Watch, WatchGate, WatchStep};
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeSet, VecDeque};
@@ -30,6 +31,8 @@ pub(super) struct Queue {
     waker: Option<Waker>,
     /// The watch that the server has, once it has read all sent requests.
     watch: Option<Watch>,
+    /// The server of the current connection.
+    pub(super) server: ServerTag,
 }
 
 /// What the next unsent request needs because of a watch.
@@ -71,12 +74,16 @@ impl Queue {
 
     /// Appends unsent requests to `out`, until it holds `WRITE_BYTES` bytes. A blocking command
     /// travels alone, so that it can continue at another server without changing the order.
-    pub(super) fn gather(&mut self, out: &mut BytesMut, gate: &WatchGate) {
+    pub(super) fn gather(&mut self, out: &mut BytesMut, gate: &WatchGate, change: &ServerChange) {
         while out.len() < WRITE_BYTES && !self.is_blocked() {
             let Some(request) = self.requests.get_mut(self.sent) else {
                 return;
             };
             if self.sent > 0 && request.as_blocking().is_some() {
+                return;
+            }
+
+            if request.counts_subscribers() && change.is_recent() {
                 return;
             }
 
@@ -91,7 +98,7 @@ impl Queue {
             let step = request.watch_step();
             match step.map_or(WatchNeed::Nothing, |it| follow(&mut self.watch, it, gate)) {
                 WatchNeed::Nothing => {
-                    request.encode(out);
+                    request.encode(out, self.server);
                     self.sent += 1;
                 }
                 WatchNeed::Wait => return,
@@ -103,7 +110,7 @@ impl Queue {
                 WatchNeed::Fail => {
                     let failed = self.requests.remove(self.sent);
                     self.recount();
-                    for request in failed {
+                    if let Some(request) = failed {
                         request.fail(WATCH_LOST);
                     }
                 }
@@ -388,7 +395,7 @@ mod tests {
 
     fn gathered(queue: &mut Queue) -> String {
         let mut out = BytesMut::new();
-        queue.gather(&mut out, &WatchGate::default());
+        queue.gather(&mut out, &WatchGate::default(), &ServerChange::default());
         String::from_utf8(out.to_vec()).unwrap()
     }
 

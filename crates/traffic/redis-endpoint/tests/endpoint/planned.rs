@@ -3,6 +3,7 @@
 
 use crate::server::Redis;
 use crate::{Endpoint, SOON, direct, now, server_settings};
+use std::collections::BTreeSet;
 use twinsite_model::PrimaryToken;
 use twinsite_redis_endpoint::{Permit, Route};
 
@@ -45,6 +46,58 @@ fn a_revoked_primary_answers_the_sent_commands_and_gets_no_others() {
     endpoint.route.send_replace(permitted(&new, 2));
     assert_eq!(client.receive(), ":101");
     assert_eq!(server.line("GET n"), "2");
+}
+
+#[test]
+fn a_scan_misses_no_key_at_the_next_primary() {
+    const KEYS: usize = 500;
+    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
+    let pairs: Vec<_> = (0..KEYS).map(|key| format!("k{key} v")).collect();
+    for server in [&old, &new] {
+        direct(server).line(&format!("MSET {}", pairs.join(" ")));
+    }
+    let endpoint = Endpoint::start(permitted(&old, 1));
+
+    let mut keys = BTreeSet::new();
+    let mut cursor = "0".to_owned();
+    for page in 0.. {
+        if page == 10 {
+            endpoint.route.send_replace(permitted(&new, 2));
+        }
+
+        // A pool of connections may send each page on another one.
+        let reply = endpoint.client().line(&format!("SCAN {cursor} COUNT 20"));
+        let mut words = reply.split_whitespace().map(str::to_owned);
+        cursor = words.next().unwrap();
+        keys.extend(words);
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!(keys.len(), KEYS);
+}
+
+#[test]
+fn subscribers_are_counted_only_after_they_had_time_to_follow() {
+    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
+    let endpoint = Endpoint::start(permitted(&old, 1));
+    let [mut counting, mut other] = [(); 2].map(|()| endpoint.client());
+    assert_eq!(counting.line("PUBSUB NUMSUB news"), "news :0");
+
+    direct(&new).line("SET server new");
+    endpoint.route.send_replace(permitted(&new, 2));
+    other.wait_for("GET server", "new");
+    counting.send(&["PUBSUB", "NUMSUB", "news"]);
+
+    // Other clients do not wait. This subscriber stands for that of another host.
+    assert_eq!(other.line("GET server"), "new");
+    let mut subscriber = direct(&new);
+    subscriber.line("SUBSCRIBE news");
+    assert_eq!(counting.receive(), "news :1");
 }
 
 #[test]

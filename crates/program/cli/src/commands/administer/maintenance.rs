@@ -5,6 +5,7 @@ use crate::commands::arguments::ReloadArguments;
 use crate::commands::connect::{connect, stored_spec};
 use crate::commands::operate::maintenance_arguments::WaitArguments;
 use crate::commands::operate::media_nodes;
+use crate::commands::operate::sessions_move::PARTICIPANTS_KNOWN_AFTER;
 use crate::commands::outcome::node_id;
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -115,14 +116,20 @@ impl HostLoad {
             return Ok(load);
         }
 
-        let mut rooms = client.pins().await?;
-        rooms.retain(|room| {
+        let is_call = |room: &&v1::RoomPin| {
             room.participants > 0 && users.iter().any(|it| it.stands_for(&room.upstream))
-        });
-        Ok(match rooms.len() {
-            0 => load,
-            count => Self::Calls(count),
-        })
+        };
+
+        // A call may not be counted yet, so only a lasting zero is certain.
+        let began = Instant::now();
+        loop {
+            let is_certain = began.elapsed() >= PARTICIPANTS_KNOWN_AFTER;
+            match client.pins().await?.iter().filter(is_call).count() {
+                0 if is_certain => return Ok(load),
+                0 => sleep(ASK_EVERY).await,
+                count => return Ok(Self::Calls(count)),
+            }
+        }
     }
 
     fn of(response: &v1::GetStateResponse, node: u64) -> Self {

@@ -11,7 +11,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use twinsite_api::{ApiError, Client, v1};
+use twinsite_api::{ApiError, Client, ErrorReason, v1};
 use twinsite_model::spec::{self, RouteSpec};
 use twinsite_model::{ClusterSpec, SiteName, UpstreamName};
 
@@ -19,6 +19,9 @@ use twinsite_model::{ClusterSpec, SiteName, UpstreamName};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Time allowed for participants to rejoin a moved room. Socket.IO retries every few seconds.
 const BACK_TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum age of the counts of participants, with a margin. A node counts every second, and tells
+/// the others every 5 s. A room may thus look empty for this long after its start, or after a reload.
+pub(crate) const PARTICIPANTS_KNOWN_AFTER: Duration = Duration::from_secs(7);
 
 type RoomKeyBytes = Vec<u8>;
 
@@ -194,6 +197,7 @@ impl Evacuation {
             ..EvacuationSummary::default()
         };
         let moved = self.move_all(&rest, arguments, &mut outcome).await?;
+        self.move_unused(&rest, &mut outcome).await?;
         self.wait_until_back(moved, &mut outcome).await?;
         Ok(outcome)
     }
@@ -214,7 +218,8 @@ impl Evacuation {
         &self,
         timeout: Duration,
     ) -> Result<BTreeSet<RoomKeyBytes>, CliError> {
-        let deadline = Instant::now() + timeout;
+        let began = Instant::now();
+        let deadline = began + timeout;
         let mut seen = BTreeSet::new();
 
         let mut room_count = usize::MAX;
@@ -234,7 +239,8 @@ impl Evacuation {
 
                     room_count = rooms.len();
                     seen.extend(rooms.into_keys());
-                    if room_count == 0 || left.is_zero() {
+                    let is_empty = room_count == 0 && began.elapsed() >= PARTICIPANTS_KNOWN_AFTER;
+                    if is_empty || left.is_zero() {
                         return Ok(seen);
                     }
                 }
@@ -294,6 +300,42 @@ impl Evacuation {
         }
 
         Ok(moved)
+    }
+
+    /// Moves all other rooms of the draining instances. Their participants may not be counted yet,
+    /// and the next meeting of the same name would return to its instance.
+    async fn move_unused(
+        &self,
+        occupied: &BTreeMap<RoomKeyBytes, (String, u32)>,
+        outcome: &mut EvacuationSummary,
+    ) -> Result<(), CliError> {
+        let mut pins = self.client.pins().await?;
+        pins.retain(|pin| {
+            self.leaving.contains(&pin.upstream) && !occupied.contains_key(&pin.room)
+        });
+
+        for (number, pin) in pins.iter().enumerate() {
+            let fits = |to: &&String| share_rooms(self.spec.as_ref(), [&pin.upstream, to]);
+            let Some(to) = self.targets.iter().filter(fits).cycle().nth(number) else {
+                continue;
+            };
+
+            self.progress.hint(&format!(
+                "moving empty room {} of {}",
+                number + 1,
+                pins.len()
+            ));
+            match self.client.move_room(&pin.room, &pin.upstream, to).await {
+                // The room has expired meanwhile.
+                Err(error) if error.reason == ErrorReason::UnknownRoom => {}
+                Err(error) => {
+                    tracing::debug!(%error, "room move failed");
+                    outcome.left += 1;
+                }
+                Ok(_) => {}
+            }
+        }
+        Ok(())
     }
 
     async fn wait_until_back(
