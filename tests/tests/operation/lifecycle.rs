@@ -227,6 +227,14 @@ impl Operator {
         self.field.stop("3002");
         self.expect_message(since, "site-unhealthy", leader);
         self.start_instance(3_002);
+
+        // No leader repeats an open alarm, so this one must end before the next step raises it.
+        retry("the end of the alarm", SOON, || {
+            let messages = self.field.messages.lock()[since..].to_vec();
+            let is_end = |it: &Value| it["about"] == "site-unhealthy" && it["urgency"] == "over";
+            let has_ended = messages.iter().any(is_end);
+            has_ended.then_some(()).ok_or(Value::from(messages))
+        });
     }
 
     /// Checks what must hold after each step, with the newest node as the leader.
