@@ -6,6 +6,7 @@
 
 pub(crate) mod headers;
 pub(crate) mod http1;
+pub(crate) mod http2;
 pub(crate) mod login;
 pub(crate) mod pool;
 pub(crate) mod retries;

@@ -5,6 +5,7 @@ mod balance;
 mod closing;
 mod error;
 mod exchange;
+mod http2;
 mod observe;
 mod options;
 mod proxy;

@@ -60,7 +60,7 @@ fn successor<'a>(
         let fit = route
             .upstreams
             .iter()
-            .filter(|name| state.verdict(name) == verdict);
+            .filter(|name| servers.verdict(state, name) == verdict);
         fit.min_by_key(|name| !is_writer(name))
     };
     let any_passing = || best(Verdict::Healthy).or_else(|| best(Verdict::Draining));
@@ -70,7 +70,7 @@ fn successor<'a>(
     let is_drained = writer.is_some_and(|name| state.drains.contains_key(name));
     let may_replace = is_drained || !view.spec.policy.observe_only;
 
-    match writer.map(|name| state.verdict(name)) {
+    match writer.map(|name| servers.verdict(state, name)) {
         Some(Verdict::Healthy) if may_replace => shared_writer(view, servers, route),
         Some(Verdict::Healthy | Verdict::Unknown) => None,
         Some(Verdict::Draining) => best(Verdict::Healthy),
@@ -99,8 +99,8 @@ fn shared_writer<'a>(
 
         let theirs_here = servers.name_in(route, &theirs.upstream)?;
         let own_there = servers.name_in(other, &own.upstream)?;
-        let is_healthy = |name| state.verdict(name) == Verdict::Healthy;
-        let may_follow_us = match state.verdict(own_there) {
+        let is_healthy = |name| servers.verdict(state, name) == Verdict::Healthy;
+        let may_follow_us = match servers.verdict(state, own_there) {
             Verdict::Healthy | Verdict::Unknown => true,
             Verdict::Draining | Verdict::Unhealthy => false,
         };

@@ -1,26 +1,23 @@
 //! A request body as it arrives from a client, by HTTP/1.1 or HTTP/2.
 
-use super::http2::{SharedUpload, StreamBuffers};
+use super::http2::StreamBuffers;
+use crate::http2::received::ReceivedBody;
 use crate::respond::direct_response::RequestError;
 use bytes::Bytes;
 use h2::RecvStream;
-use http::{Request, header};
+use http::Request;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use std::error::Error;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 #[derive(Debug)]
 pub(crate) enum ClientBody {
     Http1(Incoming),
-    Http2 {
-        stream: SharedUpload,
-        /// Number of bytes still to come, if the request states its length. h2 enforces it.
-        left: Option<u64>,
-    },
+    Http2(ReceivedBody),
     /// An HTTP/2 request that ends with its head.
     Empty,
 }
@@ -31,18 +28,13 @@ impl ClientBody {
         request: Request<RecvStream>,
         buffers: &StreamBuffers,
     ) -> Request<Self> {
-        let length = request.headers().get(header::CONTENT_LENGTH);
-        let left = length.and_then(|length| length.to_str().ok()?.parse().ok());
-        request.map(|stream| {
-            if stream.is_end_stream() {
-                Self::Empty
-            } else {
-                Self::Http2 {
-                    stream: buffers.upload(stream),
-                    left,
-                }
-            }
-        })
+        let (head, stream) = request.into_parts();
+        let body = if stream.is_end_stream() {
+            Self::Empty
+        } else {
+            Self::Http2(buffers.uploads.add(stream, &head.headers))
+        };
+        Request::from_parts(head, body)
     }
 }
 
@@ -65,25 +57,19 @@ impl Body for ClientBody {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let (stream, left) = match self.get_mut() {
-            Self::Http1(body) => return Pin::new(body).poll_frame(cx).map_err(classify),
-            Self::Http2 { stream, left } => (stream, left),
-            Self::Empty => return Poll::Ready(None),
-        };
-
-        let frame = ready!(stream.borrow_mut().poll_frame(cx));
-        if let Some(Ok(frame)) = &frame
-            && let Some(data) = frame.data_ref()
-        {
-            *left = left.map(|left| left.saturating_sub(data.len() as u64));
+        match self.get_mut() {
+            Self::Http1(body) => Pin::new(body).poll_frame(cx).map_err(classify),
+            Self::Http2(body) => body
+                .poll_frame(cx)
+                .map_err(|error| BodyError::Broken(Box::new(error))),
+            Self::Empty => Poll::Ready(None),
         }
-        Poll::Ready(frame).map_err(|error| BodyError::Broken(Box::new(error)))
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Http1(body) => body.is_end_stream(),
-            Self::Http2 { stream, .. } => stream.borrow().is_end_stream(),
+            Self::Http2(body) => body.is_end_stream(),
             Self::Empty => true,
         }
     }
@@ -91,7 +77,7 @@ impl Body for ClientBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Http1(body) => body.size_hint(),
-            Self::Http2 { left, .. } => left.map_or_else(SizeHint::default, SizeHint::with_exact),
+            Self::Http2(body) => body.size_hint(),
             Self::Empty => SizeHint::with_exact(0),
         }
     }

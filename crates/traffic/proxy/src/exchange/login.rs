@@ -8,7 +8,6 @@ use crate::route::table::{Route, RoutingTable, Upstream};
 use http::{HeaderMap, header};
 use std::net::IpAddr;
 use std::sync::Arc;
-use tokio::time::Instant;
 use twinsite_connector::ConnectTarget;
 use twinsite_model::UpstreamName;
 
@@ -74,7 +73,8 @@ impl Exchange {
             return None;
         }
 
-        let connection = login.idle.take()?.into_usable(Instant::now())?;
+        // The idle timeout of the pool does not apply, because the login would end with it.
+        let connection = login.idle.take()?.into_open()?;
         Some(Connection {
             sender: Sender::Http1(connection),
             reused: true,

@@ -3,23 +3,18 @@
 //! Only a target that is configured for h2c, HTTP/2 without TLS, can get HTTP/2.
 
 use super::http1::Http1Connection;
-use super::upload::RequestBody;
-use crate::accept::http2::LocalExecutor;
+use super::http2::{Http2Connection, Http2Sender};
 use crate::runtime::context::Context;
-use hyper::client::conn::http2;
-use hyper_util::rt::TokioIo;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use twinsite_connector::{
     ClientEndpoints, ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion,
-    LocalShortage, Purpose, Stream,
+    LocalShortage, Purpose,
 };
 use twinsite_model::dial::DialMap;
 
@@ -27,19 +22,6 @@ use twinsite_model::dial::DialMap;
 /// sweep. The next burst of requests usually follows immediately, and would otherwise open new
 /// connections.
 const BURST_FACTOR: usize = 4;
-/// Number of requests on one HTTP/2 connection before another is opened, unless the server allows
-/// fewer.
-const STREAMS_MAX: u32 = 100;
-/// Receive window of each of these requests. The connection's window is their sum, so that a client
-/// that stops reading blocks no response for another.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// Bytes of a request body that may wait for an HTTP/2 upstream.
-const SEND_BUFFER_BYTES: usize = 32 * 1024;
-/// How long an HTTP/2 connection without requests is kept.
-const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval at which a new HTTP/2 connection looks for the server's settings. hyper does not tell
-/// when they arrive.
-const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The pool of one core.
 pub(crate) struct Pool {
@@ -60,59 +42,18 @@ pub(super) struct IdleConnection {
 impl IdleConnection {
     /// Returns the connection, unless its upstream has closed it or may be about to.
     #[inline]
-    pub(super) fn into_usable(mut self, now: Instant) -> Option<Box<Http1Connection>> {
+    fn into_usable(self, now: Instant) -> Option<Box<Http1Connection>> {
         let idle_time = now.saturating_duration_since(self.since);
-        let is_usable = idle_time < self.connection.idle_max && self.connection.is_open();
-        is_usable.then_some(self.connection)
-    }
-}
-
-/// The future that runs an HTTP/2 connection. Only it knows the server's limit on streams.
-type Http2Driver = RefCell<http2::Connection<TokioIo<Stream>, RequestBody, LocalExecutor>>;
-
-/// An HTTP/2 connection, which many requests share.
-struct Http2Connection {
-    sender: http2::SendRequest<RequestBody>,
-    streams: Rc<Streams>,
-    driver: Weak<Http2Driver>,
-}
-
-impl Http2Connection {
-    /// Returns the number of requests that may run at once; zero after the connection's end.
-    fn streams_max(&self) -> u32 {
-        let driver = self.driver.upgrade();
-        let allowed = driver.map_or(0, |it| it.borrow().current_max_send_streams());
-        allowed.min(STREAMS_MAX as usize) as u32
-    }
-
-    /// Completes when the server has told its limit, or has closed the connection.
-    async fn settings(&self) {
-        while self.streams_max() == 0 && !self.sender.is_closed() {
-            tokio::time::sleep(SETTINGS_POLL_INTERVAL).await;
+        if idle_time >= self.connection.idle_max {
+            return None;
         }
+        self.into_open()
     }
-}
 
-#[derive(Default)]
-struct Streams {
-    open: Cell<u32>,
-    idle_since: Cell<Option<Instant>>,
-}
-
-/// Counts a request on an HTTP/2 connection until dropped.
-pub(crate) struct StreamGuard(Rc<Streams>);
-
-impl StreamGuard {
-    fn on(streams: &Rc<Streams>) -> Self {
-        streams.open.set(streams.open.get() + 1);
-        Self(Rc::clone(streams))
-    }
-}
-
-impl Drop for StreamGuard {
-    fn drop(&mut self) {
-        self.0.open.set(self.0.open.get() - 1);
-        self.0.idle_since.set(Some(Instant::now()));
+    /// Returns the connection, unless its upstream has closed it.
+    #[inline]
+    pub(super) fn into_open(mut self) -> Option<Box<Http1Connection>> {
+        self.connection.is_open().then_some(self.connection)
     }
 }
 
@@ -122,21 +63,6 @@ pub(crate) enum Sender {
     Http1(Box<Http1Connection>),
     /// Shared with other requests.
     Http2(Http2Sender),
-}
-
-/// One request's share of an HTTP/2 connection.
-pub(crate) struct Http2Sender {
-    pub(crate) sender: http2::SendRequest<RequestBody>,
-    pub(crate) stream: StreamGuard,
-}
-
-impl Http2Sender {
-    fn of(pooled: &Http2Connection) -> Self {
-        Self {
-            sender: pooled.sender.clone(),
-            stream: StreamGuard::on(&pooled.streams),
-        }
-    }
 }
 
 /// A connection to an upstream, for one request.
@@ -162,7 +88,7 @@ pub(crate) enum ConnectError {
     #[error(transparent)]
     NotConnected(#[from] NotConnected),
     #[error("{0}")]
-    Http2(#[from] hyper::Error),
+    Http2(#[from] h2::Error),
 }
 
 impl ConnectError {
@@ -283,36 +209,15 @@ impl Pool {
         let sender = match version {
             HttpVersion::Http1 => Sender::Http1(Http1Connection::new(stream)),
             HttpVersion::Http2 => {
-                let mut builder = http2::Builder::new(LocalExecutor);
-                builder
-                    .initial_max_send_streams(0)
-                    .max_header_list_size(head_bytes_max)
-                    .initial_stream_window_size(STREAM_WINDOW_BYTES)
-                    .initial_connection_window_size(STREAMS_MAX * STREAM_WINDOW_BYTES)
-                    .max_send_buf_size(SEND_BUFFER_BYTES);
-
-                let handshake = builder.handshake(TokioIo::new(stream)).await;
-
                 // The connector remembers that this target speaks HTTP/2. After a failed handshake,
                 // it must find that out again.
-                let (sender, connection) =
-                    handshake.inspect_err(|_| self.connector.invalidate(target))?;
-
-                // This task does the connection's I/O. Its errors reach the requests themselves.
-                let driver = Rc::new(RefCell::new(connection));
-                let pooled = Http2Connection {
-                    sender,
-                    streams: Rc::default(),
-                    driver: Rc::downgrade(&driver),
-                };
-                tokio::task::spawn_local(poll_fn(move |cx| {
-                    Pin::new(&mut *driver.borrow_mut()).poll(cx).map(drop)
-                }));
+                let started = Http2Connection::start(stream, head_bytes_max).await;
+                let pooled = started.inspect_err(|_| self.connector.invalidate(target))?;
 
                 let settings = tokio::time::timeout(timeout, pooled.settings()).await;
                 settings.map_err(|_| NotConnected::Late(timeout))?;
 
-                let shared = Http2Sender::of(&pooled);
+                let shared = pooled.share();
                 if target.proxy_protocol.is_none() {
                     self.multiplexed
                         .borrow_mut()
@@ -342,13 +247,9 @@ impl Pool {
     fn take_pooled(&self, target: &Arc<ConnectTarget>, now: Instant) -> Option<Sender> {
         if !target.protocol.is_default()
             && let Some(multiplexed) = self.multiplexed.borrow().get(target)
+            && let Some(pooled) = multiplexed.iter().find(|it| it.has_free_stream())
         {
-            let usable = |pooled: &&Http2Connection| {
-                !pooled.sender.is_closed() && pooled.streams.open.get() < pooled.streams_max()
-            };
-            if let Some(pooled) = multiplexed.iter().find(usable) {
-                return Some(Sender::Http2(Http2Sender::of(pooled)));
-            }
+            return Some(Sender::Http2(pooled.share()));
         }
 
         let mut idle = self.idle.borrow_mut();
@@ -377,15 +278,11 @@ impl Pool {
             !kept.is_empty()
         });
 
-        let is_idle = |streams: &Streams| {
-            let for_long = |since: Instant| since.elapsed() >= HTTP2_IDLE_TIMEOUT;
-            streams.open.get() == 0 && streams.idle_since.get().is_some_and(for_long)
-        };
         self.connect_lock
             .borrow_mut()
             .retain(|_, connect_lock| Rc::strong_count(connect_lock) > 1);
         self.multiplexed.borrow_mut().retain(|_, multiplexed| {
-            multiplexed.retain(|pooled| !pooled.sender.is_closed() && !is_idle(&pooled.streams));
+            multiplexed.retain(Http2Connection::is_worth_keeping);
             !multiplexed.is_empty()
         });
     }

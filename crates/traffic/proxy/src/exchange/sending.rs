@@ -2,7 +2,7 @@
 
 use super::headers;
 use super::http1::{self, HeadLimits, Http1Connection, ProtocolViolation, UpstreamError};
-use super::pool::Http2Sender;
+use super::http2::Http2Sender;
 use super::streams::{DEFAULT_TIMEOUT, WATCH_AFTER, is_grpc};
 use super::upload::RequestBody;
 use super::{Exchange, UpstreamRequest, UpstreamResponse};
@@ -12,7 +12,6 @@ use crate::route::table::{Route, Upstream};
 use crate::runtime::batching::after_ready_tasks;
 use http::uri::{Authority, Parts, Scheme};
 use http::{Request, Response, Uri, Version, header};
-use std::error::Error;
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
@@ -108,7 +107,6 @@ impl Exchange {
         route: &Route,
         upstream: &Upstream,
     ) -> Result<UpstreamResponse, UpstreamError> {
-        let Http2Sender { mut sender, stream } = shared;
         let mut request = self.for_http2();
         let is_grpc = is_grpc(request.headers());
         if is_grpc {
@@ -120,6 +118,11 @@ impl Exchange {
         // This handle follows the body's progress. Its timeouts leave out the time spent waiting
         // for the client.
         let upload = request.body().upload();
+
+        // Nothing was sent after this error, so a retry is safe.
+        let sent = shared
+            .send(request)
+            .map_err(|body| UpstreamError::Unsent(self.request.has_body.then_some(*body)))?;
 
         // Completes when the request has waited too long for the response head.
         let unanswered = async {
@@ -159,31 +162,23 @@ impl Exchange {
             poll_fn(|cx| watcher.poll_vanished(cx, None)).await;
         };
 
-        let sent = tokio::select! {
+        let response = tokio::select! {
             biased;
-            sent = sender.try_send_request(request) => sent,
+            response = sent.response() => response,
             () = unanswered => return Err(UpstreamError::Late(route.response_timeout)),
             () = vanished => return Err(UpstreamError::Vanished),
         };
-        let mut error = match sent {
+        let error = match response {
             Ok(response) => {
                 let (mut head, body) = response.into_parts();
-                // `stream` counts the request on its connection for as long as the body lives.
                 headers::prepare_response(&mut head.headers, headers::Upgrade::No);
                 return Ok(UpstreamResponse {
                     response: Response::from_parts(head, ()),
-                    from: UpstreamBody::Http2(body, stream),
+                    from: UpstreamBody::Http2(body),
                 });
             }
             Err(error) => error,
         };
-
-        // hyper returns a request that it has not begun to send, so a retry is safe.
-        if let Some(unsent) = error.take_message() {
-            return Err(UpstreamError::Unsent(
-                self.request.has_body.then(|| unsent.into_body()),
-            ));
-        }
 
         // An error in the client's body surfaces as a stream reset.
         if let Some(problem) = upload.fault() {
@@ -191,14 +186,7 @@ impl Exchange {
         }
 
         // A protocol error that h2 has found itself means that the response was malformed.
-        let error = error.into_error();
-        let cause = error
-            .source()
-            .and_then(|cause| cause.downcast_ref::<h2::Error>());
-        if let Some(cause) = cause
-            && cause.is_library()
-            && cause.reason() == Some(h2::Reason::PROTOCOL_ERROR)
-        {
+        if error.is_library() && error.reason() == Some(h2::Reason::PROTOCOL_ERROR) {
             return Err(ProtocolViolation::Http2.into());
         }
 

@@ -1,5 +1,4 @@
-//! Follows the frames that h2 writes to a client. h2 reports a malformed request only there, by a
-//! stream reset.
+//! Counts the frames that pass a connection in one direction.
 
 const HEAD_BYTES: usize = 9;
 const DATA: u8 = 0;
@@ -9,26 +8,34 @@ const RST_STREAM: u8 = 3;
 const RESET_BYTES: usize = HEAD_BYTES + 4;
 const PROTOCOL_ERROR: [u8; 4] = [0, 0, 0, 1];
 
-/// Numbers of written frames.
+/// Numbers of frames.
 #[derive(Debug, Default)]
-pub(super) struct SentFrames {
-    /// Resets with `PROTOCOL_ERROR`.
-    pub(super) rejections: u32,
-    pub(super) heads: u32,
-    pub(super) data: u32,
+pub(crate) struct FrameCounts {
+    /// Resets with `PROTOCOL_ERROR`. h2 reports a malformed request only by sending one.
+    pub(crate) rejections: u32,
+    pub(crate) heads: u32,
+    pub(crate) data: u32,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct FrameScanner {
+pub(crate) struct FrameScanner {
     frame: [u8; RESET_BYTES],
     filled: usize,
     payload_left: usize,
 }
 
 impl FrameScanner {
-    /// Consumes the next written bytes, and counts the frames in them.
-    pub(super) fn scan(&mut self, mut bytes: &[u8]) -> SentFrames {
-        let mut found = SentFrames::default();
+    /// Creates a scanner that first skips this many bytes.
+    pub(crate) fn after(bytes: usize) -> Self {
+        Self {
+            payload_left: bytes,
+            ..Self::default()
+        }
+    }
+
+    /// Consumes the next bytes, and counts the frames in them.
+    pub(crate) fn scan(&mut self, mut bytes: &[u8]) -> FrameCounts {
+        let mut found = FrameCounts::default();
         loop {
             let skipped = bytes.len().min(self.payload_left);
             self.payload_left -= skipped;

@@ -13,7 +13,8 @@ use crate::accept::http2::StreamState;
 use crate::balance::loss::StreamWatcher;
 use crate::balance::sticky::SidRecorder;
 use crate::exchange::http1::Http1Connection;
-use crate::exchange::pool::{PoolReturn, STREAM_WINDOW_BYTES, StreamGuard};
+use crate::exchange::http2::{Http2Body, STREAM_WINDOW_BYTES};
+use crate::exchange::pool::PoolReturn;
 use crate::exchange::upload::Upload;
 use crate::observe::access_log::{AccessLog, Record};
 use crate::observe::guards::Guard;
@@ -25,7 +26,6 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
-use hyper::body::Incoming;
 use std::error::Error as StdError;
 use std::fmt::Display;
 use std::pin::Pin;
@@ -228,11 +228,7 @@ pub(crate) enum UpstreamBody {
     /// A connection that this request holds until the body ends; `None` once it is back in the
     /// pool.
     Http1(Option<(Box<Http1Connection>, PoolReturn)>),
-    /// An HTTP/2 body, and the guard that counts its stream on the connection.
-    Http2(
-        Incoming,
-        #[allow(dead_code, reason = "it counts until it is dropped")] StreamGuard,
-    ),
+    Http2(Http2Body),
     File(Box<FileBody>),
 }
 
@@ -249,7 +245,7 @@ impl UpstreamBody {
                 connection.read_limit = limit;
                 connection.poll_frame(cx).map_err(Into::into)
             }
-            Self::Http2(inner, _) => Pin::new(inner).poll_frame(cx).map_err(Into::into),
+            Self::Http2(inner) => inner.body.poll_frame(cx).map_err(Into::into),
         }
     }
 
@@ -262,8 +258,8 @@ impl UpstreamBody {
             Self::Http1(held) => held
                 .as_ref()
                 .map_or(0, |(connection, _)| connection.buffered()),
-            Self::Http2(inner, _) => within(
-                inner.size_hint().upper().unwrap_or(u64::MAX),
+            Self::Http2(inner) => within(
+                inner.body.size_hint().upper().unwrap_or(u64::MAX),
                 STREAM_WINDOW_BYTES as usize,
             ),
             Self::File(file) => 2 * within(file.left, file.read_bytes),
@@ -294,7 +290,7 @@ impl UpstreamBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Http1(held) => held.is_none(),
-            Self::Http2(inner, _) => inner.is_end_stream(),
+            Self::Http2(inner) => inner.body.is_end_stream(),
             Self::File(file) => file.left == 0,
         }
     }
@@ -307,7 +303,7 @@ impl UpstreamBody {
                     .map_or(Some(0), |(connection, _)| connection.left());
                 left.map_or_else(SizeHint::default, SizeHint::with_exact)
             }
-            Self::Http2(inner, _) => inner.size_hint(),
+            Self::Http2(inner) => inner.body.size_hint(),
             Self::File(file) => SizeHint::with_exact(file.left),
         }
     }

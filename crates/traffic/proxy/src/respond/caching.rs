@@ -5,11 +5,12 @@ use http::header::{CACHE_CONTROL, EXPIRES};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The headers that give a response a lifetime in some cache.
-static LIFETIME_HEADERS: [HeaderName; 6] = [
+static LIFETIME_HEADERS: [HeaderName; 7] = [
     CACHE_CONTROL,
     EXPIRES,
     HeaderName::from_static("cdn-cache-control"),
     HeaderName::from_static("cloudflare-cdn-cache-control"),
+    HeaderName::from_static("edge-control"),
     HeaderName::from_static("surrogate-control"),
     HeaderName::from_static("x-accel-expires"),
 ];

@@ -34,6 +34,10 @@ pub(crate) fn built_in(problem: &RequestError) -> Response<Bytes> {
     response
 }
 
+/// Marks an error page, whose status may be that of a success.
+#[derive(Clone)]
+pub(super) struct StandsForError;
+
 /// Replaces an error with the route's first page for its status. Without a usable page the error
 /// stays.
 ///
@@ -97,12 +101,11 @@ pub(crate) async fn respond(
         ResponseBody::own(fill(&page.body).into(), guards)
     };
 
-    // The built-in page may have set `no-store`. For a route's page, the operator's headers decide.
-    head.headers.remove(header::CACHE_CONTROL);
     head.status = page
         .status
         .and_then(|status| StatusCode::from_u16(status).ok())
         .unwrap_or(status);
+    head.extensions.insert(StandsForError);
 
     // The configuration's validation has already rejected invalid names and values.
     for (name, value) in &page.headers {

@@ -7,6 +7,7 @@ use super::body::{ResponseBody, ResponseGuards};
 use super::caching;
 use super::compress::EncodingPreference;
 use super::direct_response::RequestError;
+use super::error_page::StandsForError;
 use crate::accept::client_body::ClientBody;
 use crate::exchange::headers;
 use crate::observe::outcomes::{Outcome, OutcomeKey};
@@ -109,7 +110,8 @@ impl ResponseFinalizer {
             let route = self
                 .edits
                 .map(|(index, values)| (&table.routes[index], values));
-            if status.as_u16() >= 400 {
+            let is_error_page = response.extensions().get::<StandsForError>().is_some();
+            if status.as_u16() >= 400 || is_error_page {
                 edit_error(route, &mut response);
             } else {
                 edit(route, response.headers_mut());

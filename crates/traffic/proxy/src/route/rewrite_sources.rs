@@ -12,15 +12,22 @@ use twinsite_model::spec::{RewriteAction, RewriteSpec, STRIPS_UNDONE_MAX, normal
 
 /// Returns each page that a server may see, with the rewrites that produce it.
 ///
-/// An application that is mounted at a prefix removes that prefix again. It then sees the result of
-/// an earlier rewrite, in which a backslash may begin a host.
+/// A server may undo a `to` that passes the path on, for example as `/v2{path}` or `/?p={path}`. It
+/// then sees the page from before that rewrite.
 pub(super) fn pages<'a>(
     rewrites: &'a [RewriteSpec],
     input: &MatchInput<'_>,
 ) -> Vec<(&'a [RewriteSpec], Uri)> {
-    let has_backslash = input.uri.path().contains('\\');
-    let shortest = if has_backslash { 1 } else { rewrites.len() };
-    let chains = (shortest..=rewrites.len()).map(|length| &rewrites[..length]);
+    let may_be_undone = |it: &RewriteSpec| {
+        it.to
+            .as_ref()
+            .is_some_and(|to| to.variables().next().is_some())
+    };
+    let is_seen = |length: &usize| rewrites.get(*length).is_none_or(may_be_undone);
+
+    let chains = (1..=rewrites.len())
+        .filter(is_seen)
+        .map(|length| &rewrites[..length]);
     chains
         .filter_map(|chain| Some((chain, page(chain, input)?)))
         .collect()

@@ -6,11 +6,11 @@ use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::sync::Barrier;
+use tokio::sync::{Barrier, Notify};
 use tokio::time::{sleep, timeout};
-use twinsite_model::spec::UpstreamProtocol;
+use twinsite_model::spec::{HumanDuration, UpstreamProtocol};
 
 /// Starts a server that authenticates connections. It responds with 200 after both steps of a login.
 async fn windows_server() -> SocketAddr {
@@ -56,6 +56,139 @@ async fn a_login_of_a_connection_serves_only_its_client() {
             assert_eq!(status(&mut anna, "").await, "200");
         }
     }
+}
+
+#[tokio::test]
+async fn a_login_outlasts_the_idle_timeout_of_the_pool() {
+    let idle_timeout = Duration::from_millis(100);
+    let proxy = TestProxy::with(&[("one", windows_server().await)], |spec| {
+        spec.upstreams[0].keep_alive_timeout = Some(HumanDuration(idle_timeout));
+        spec.routes.truncate(1);
+        spec.routes[0].path = "/*".to_owned();
+    })
+    .await;
+
+    let mut anna = TcpStream::connect(proxy.own).await.unwrap();
+    assert_eq!(
+        status(&mut anna, "Authorization: NTLM step-0\r\n").await,
+        "401"
+    );
+    sleep(2 * idle_timeout).await;
+    assert_eq!(
+        status(&mut anna, "Authorization: NTLM step-1\r\n").await,
+        "200"
+    );
+}
+
+/// Number of messages of one byte. They exceed the small frames that h2 queues for a connection.
+const SMALL_MESSAGES: usize = 200_000;
+
+/// Returns HTTP/2's frames for a body of such messages on the first stream.
+fn small_messages() -> Vec<u8> {
+    let mut frames = [0, 0, 1, 0, 0, 0, 0, 0, 1, b'x'].repeat(SMALL_MESSAGES);
+    frames.extend([0, 0, 0, 0, 1, 0, 0, 0, 1]);
+    frames
+}
+
+/// Reads frames up to one of this type, and returns its payload.
+async fn frame_of_type(stream: &mut TcpStream, wanted: u8) -> std::io::Result<Vec<u8>> {
+    loop {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).await?;
+        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+        stream.read_exact(&mut payload).await?;
+
+        if head[3] == wanted {
+            return Ok(payload);
+        }
+    }
+}
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+const SETTINGS_ACK: [u8; 9] = [0, 0, 0, 4, 1, 0, 0, 0, 0];
+const HEADERS: u8 = 1;
+const PING: u8 = 6;
+/// The encoded header `:status: 200`.
+const OK: u8 = 0x88;
+
+#[tokio::test]
+async fn a_burst_of_small_messages_waits_for_a_slow_client() {
+    static HAS_ARRIVED: Notify = Notify::const_new();
+    let upstream = scripted(async |mut stream: TcpStream| {
+        stream.read_exact(&mut [0; PREFACE.len()]).await.unwrap();
+        stream
+            .write_all(&[SETTINGS, SETTINGS_ACK].concat())
+            .await
+            .unwrap();
+
+        // The proxy's first connection only asks for the protocol.
+        if frame_of_type(&mut stream, HEADERS).await.is_err() {
+            return;
+        }
+
+        // The response to the ping shows that the proxy has read all messages.
+        let head = [0, 0, 1, HEADERS, 4, 0, 0, 0, 1, OK];
+        let ping = [&[0, 0, 8, PING][..], &[0; 13]].concat();
+        let frames = [&head[..], &small_messages(), &ping].concat();
+        stream.write_all(&frames).await.unwrap();
+        frame_of_type(&mut stream, PING).await.unwrap();
+        HAS_ARRIVED.notify_one();
+        std::future::pending::<()>().await;
+    });
+    let proxy = TestProxy::with(&[("one", upstream.await)], |spec| {
+        spec.upstreams[0].protocol = UpstreamProtocol::H2c;
+    })
+    .await;
+
+    let stream = TcpStream::connect(proxy.own).await.unwrap();
+    let mut builder = h2::client::Builder::new();
+    let handshake = builder.data_frame_budget(usize::MAX).handshake(stream);
+    let (mut client, connection): (h2::client::SendRequest<bytes::Bytes>, _) =
+        handshake.await.unwrap();
+    tokio::spawn(connection);
+    let request = http::Request::get("http://a/web/").body(()).unwrap();
+    let (response, _) = client.send_request(request, true).unwrap();
+    timeout(SOON, HAS_ARRIVED.notified()).await.unwrap();
+
+    let mut body = response.await.unwrap().into_body();
+    let mut received = 0;
+    while let Some(data) = body.data().await {
+        let bytes = data.unwrap().len();
+        body.flow_control().release_capacity(bytes).unwrap();
+        received += bytes;
+    }
+    assert_eq!(received, SMALL_MESSAGES);
+}
+
+#[tokio::test]
+async fn a_burst_of_small_messages_from_a_client_is_no_flood() {
+    let upstream = scripted(async |mut stream: TcpStream| {
+        let mut request = Vec::new();
+        while !request.ends_with(b"\r\n0\r\n\r\n") {
+            assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
+        }
+        let response = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
+        stream.write_all(response).await.unwrap();
+    });
+    let route = "{ name = 'all', body_bytes_max = 0 }";
+    let proxy = with_routes(&[("one", upstream.await)], route).await;
+
+    let mut client = TcpStream::connect(proxy.own).await.unwrap();
+    client
+        .write_all(&[PREFACE, &SETTINGS].concat())
+        .await
+        .unwrap();
+    frame_of_type(&mut client, SETTINGS[3]).await.unwrap();
+
+    // `POST http://a/`
+    let head = [
+        0, 0, 6, HEADERS, 4, 0, 0, 0, 1, 0x83, 0x86, 0x84, 1, 1, b'a',
+    ];
+    let request = [&SETTINGS_ACK[..], &head, &small_messages()].concat();
+    client.write_all(&request).await.unwrap();
+    let response = timeout(SOON, frame_of_type(&mut client, HEADERS)).await;
+    assert!(response.unwrap().unwrap().contains(&OK));
 }
 
 #[tokio::test]
@@ -169,6 +302,11 @@ async fn only_its_author_gives_an_error_a_lifetime() {
         ("upstreams = ['dead']", &lasting, "no-store"),
         ("upstreams = ['missing']", &lasting, "no-store"),
         ("upstreams = ['missing']", cors, "max-age=5"),
+        (
+            "upstreams = ['dead'], error_pages = [{ status = 200, body = 'sorry' }]",
+            &lasting,
+            "no-store",
+        ),
         ("files.root = '/nonexistent'", &lasting, "no-store"),
         ("respond.status = 410", &lasting, YEAR),
     ] {

@@ -2,8 +2,8 @@
 
 use crate::evidence::view::View;
 use std::collections::{BTreeMap, BTreeSet};
-use twinsite_model::UpstreamName;
 use twinsite_model::spec::{TcpRouteSpec, UpstreamSpec};
+use twinsite_model::{State, UpstreamName, Verdict};
 
 /// What the probe of an upstream asks. Upstreams with the same target are one server.
 #[derive(PartialEq, Eq)]
@@ -49,6 +49,16 @@ impl<'a> Servers<'a> {
     pub(super) fn are_same(&self, one: &UpstreamName, other: &UpstreamName) -> bool {
         let targets = self.0.get(one).zip(self.0.get(other));
         one == other || targets.is_some_and(|(one, other)| one == other)
+    }
+
+    /// Returns the verdict of an upstream. A drain of one name applies to the whole server.
+    pub(super) fn verdict(&self, state: &State, name: &UpstreamName) -> Verdict {
+        let drains_server =
+            |other| self.are_same(name, other) && state.verdict(other) == Verdict::Draining;
+        match state.verdict(name) {
+            Verdict::Healthy if state.drains.keys().any(drains_server) => Verdict::Draining,
+            verdict => verdict,
+        }
     }
 
     /// Returns the name under which a route has the server of this upstream.

@@ -259,6 +259,11 @@ fn two_ports_of_one_server_share_their_writer() {
     drain(&mut cluster, "pool-gra");
     cluster.run(10 * SECOND);
     assert_eq!(writers(&cluster), ["db-sbg", "pool-sbg"]);
+
+    // Each route has one server left, but not the same one.
+    drain(&mut cluster, "db-sbg");
+    cluster.run(10 * SECOND);
+    assert_eq!(writers(&cluster), ["db-sbg", "pool-sbg"]);
 }
 
 #[test]

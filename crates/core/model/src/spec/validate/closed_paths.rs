@@ -1,7 +1,9 @@
 //! Warns of rewrites through which a request may reach a closed page unnoticed.
 
 use super::findings::{Findings, key};
-use crate::spec::{ClusterSpec, RewriteAction, RewriteSpec, RouteSpec, STRIPS_UNDONE_MAX};
+use crate::spec::{
+    ClusterSpec, RewriteAction, RewriteSpec, RouteSpec, STRIPS_UNDONE_MAX, Template,
+};
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     let mut closing: Vec<&RouteSpec> = Vec::new();
@@ -33,11 +35,16 @@ fn can_be_undone(route: &RouteSpec) -> bool {
         match action {
             RewriteAction::StripPrefix(_) | RewriteAction::StripSuffix(_) => strips += 1,
             RewriteAction::To(to) if to.has_fixed_path() || to.text_around_path().is_some() => {}
-            RewriteAction::TryFiles(..) => {}
+            RewriteAction::TryFiles(_, files) if files.iter().all(adds_no_name) => {}
             _ => return false,
         }
     }
     strips <= STRIPS_UNDONE_MAX
+}
+
+/// Whether an entry of `try_files` leads to a fixed page, or to the page of the request's own path.
+fn adds_no_name(entry: &Template) -> bool {
+    entry.has_fixed_path() || matches!(entry.text_around_path(), Some(("", "" | "/")))
 }
 
 /// Whether the two routes may have a host name in common.
@@ -73,13 +80,15 @@ mod tests {
             "{ to = '/v2{path}.php?{query}' }",
             "{ to = '/index.php?page={path}' }",
             "{ to = '?a={host}' }",
+            "{ root = '/srv', try_files = ['{path}', '{path}/', '/index.html'] }",
         ] {
             assert_eq!(warnings(closed, decidable), 0, "{decidable}");
         }
 
         let regex = "{ regex = '^/v[0-9]', replace = '' }";
         let many = ["{ strip_prefix = '/a' }"; STRIPS_UNDONE_MAX + 1].join(", ");
-        for undecidable in [regex, "{ to = '/{query.page}' }", &many] {
+        let ending = "{ root = '/srv', try_files = ['{path}.html'] }";
+        for undecidable in [regex, ending, "{ to = '/{query.page}' }", &many] {
             assert_eq!(warnings(closed, undecidable), 1, "{undecidable}");
         }
 

@@ -2,14 +2,13 @@
 
 use super::STREAMS_MAX;
 use super::flood::TrafficReport;
-use super::request_stream::RequestStream;
 use crate::exchange::headers;
+use crate::http2::received::ReceivedBodies;
 use crate::runtime::memory::{Charge, MemoryAccount};
 use bytes::Bytes;
-use h2::RecvStream;
 use http::{HeaderMap, Request};
 use std::cell::{Cell, RefCell};
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// Size of a header's entry in a map, with the map's spare room.
@@ -21,7 +20,7 @@ const DECODING_FACTOR: usize = 6;
 #[derive(Debug)]
 pub(crate) struct StreamBuffers {
     account: Arc<MemoryAccount>,
-    uploads: RefCell<Vec<Weak<RefCell<RequestStream>>>>,
+    pub(crate) uploads: Rc<ReceivedBodies>,
     /// Number and largest size of the response heads that may be unwritten. They outlive the tasks
     /// of their streams.
     heads: Cell<(usize, usize)>,
@@ -29,9 +28,6 @@ pub(crate) struct StreamBuffers {
     queued: RefCell<Charge>,
     head_bytes_max: usize,
 }
-
-/// A request body whose backlog counts while it lives.
-pub(crate) type SharedUpload = Rc<RefCell<RequestStream>>;
 
 /// Response data that counts until h2 has written or discarded it.
 struct ChargedData {
@@ -49,7 +45,7 @@ impl StreamBuffers {
     pub(super) fn new(account: &Arc<MemoryAccount>, head_bytes_max: u32) -> Rc<Self> {
         Rc::new(Self {
             account: Arc::clone(account),
-            uploads: RefCell::default(),
+            uploads: Rc::default(),
             heads: Cell::default(),
             queued: RefCell::new(account.charge(0)),
             head_bytes_max: head_bytes_max as usize,
@@ -66,12 +62,6 @@ impl StreamBuffers {
         let host = uri.authority().map_or(0, |host| host.as_str().len());
         let text = request.method().as_str().len() + target + 2 * host + headers::size(headers);
         self.account.charge(3 * text + HEADER_BYTES * headers.len())
-    }
-
-    pub(crate) fn upload(&self, stream: RecvStream) -> SharedUpload {
-        let upload = Rc::new(RefCell::new(RequestStream::new(stream)));
-        self.uploads.borrow_mut().push(Rc::downgrade(&upload));
-        upload
     }
 
     pub(super) fn response_head(&self, headers: &HeaderMap) {
@@ -105,26 +95,12 @@ impl StreamBuffers {
         let head_bytes = DECODING_FACTOR * self.head_bytes_max;
         let mut bytes = count * largest + usize::from(sent.is_unfinished) * head_bytes;
 
-        let uploads = &mut *self.uploads.borrow_mut();
-        if !uploads.is_empty() {
-            let unread = compact(uploads);
-            // Buffers have spare room, and frames that have just arrived keep the buffers of these
-            // reads.
-            if unread > 0 {
-                bytes += 2 * unread + read;
-            }
-            bytes += sent.trailers.min(uploads.len()) * head_bytes;
+        // Buffers have spare room, and frames that have just arrived keep the buffers of these reads.
+        let unread = self.uploads.compact();
+        if unread > 0 {
+            bytes += 2 * unread + read;
         }
+        bytes += sent.trailers.min(self.uploads.count()) * head_bytes;
         self.queued.borrow_mut().set(bytes);
     }
-}
-
-/// Forgets the bodies that have ended, and compacts the others. Returns their unread bytes.
-fn compact(uploads: &mut Vec<Weak<RefCell<RequestStream>>>) -> usize {
-    uploads.retain(|upload| upload.strong_count() > 0);
-    uploads
-        .iter()
-        .filter_map(Weak::upgrade)
-        .map(|upload| upload.borrow_mut().compact())
-        .sum()
 }

@@ -4,7 +4,7 @@
 //! A connection that exceeds its budget is closed (CVE-2019-9512, -9514, -9515, -9518;
 //! CVE-2023-44487; CVE-2024-27316).
 
-use super::sent_frames::{FrameScanner, SentFrames};
+use crate::http2::frame_scanner::{FrameCounts, FrameScanner};
 use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 /// Length of the client preface before the first frame (RFC 9113 section 3.4).
-const PREFACE_BYTES: u32 = 24;
+pub(super) const PREFACE_BYTES: u32 = 24;
 const HEAD_BYTES: usize = 9;
 
 const DATA: u8 = 0;
@@ -135,7 +135,7 @@ impl FrameBudget {
     }
 
     /// A response's head pays for one costly frame, such as its priority or its cancellation.
-    fn responded(&mut self, frames: &SentFrames) {
+    fn responded(&mut self, frames: &FrameCounts) {
         self.credit = (self.credit + frames.heads * HIGH_COST).min(CREDIT_MAX);
         self.paid_pings = (self.paid_pings + frames.data).min(PAID_PINGS_MAX);
     }
@@ -331,7 +331,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_call_pays_for_its_own_control_frames_and_no_others() {
-        let call = SentFrames {
+        let call = FrameCounts {
             heads: 1,
             data: 1,
             rejections: 0,
@@ -344,7 +344,7 @@ mod tests {
         }
 
         // A client with a tiny window gets many frames of data, which must pay for no reset.
-        let data = SentFrames { heads: 0, ..call };
+        let data = FrameCounts { heads: 0, ..call };
         let is_stopped = (0..2_000).any(|_| {
             budget.responded(&data);
             budget.take(&frame(RST_STREAM, 0, 4)).is_err()

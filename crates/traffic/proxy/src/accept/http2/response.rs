@@ -3,6 +3,7 @@
 use super::StreamBuffers;
 use super::stall_timeout::current_stream;
 use crate::accept::client_body::ClientBody;
+use crate::http2::sending::send_body;
 use crate::respond::body::ResponseBody;
 use crate::route::forward::answer;
 use crate::runtime::context::{Context, Core};
@@ -13,9 +14,9 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use http_body::Body;
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Poll, ready};
+use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
@@ -90,8 +91,10 @@ pub(super) fn respond(
             (body, stream, is_refused)
         };
 
+        // The body starts the stall timeout with each frame, which bounds the wait for the window.
+        let charge = |data| buffers.charge_response_data(data);
         if let Some(body) = &mut body
-            && send_body(body, &mut stream, &buffers).await.is_err()
+            && send_body(body, &mut stream, charge).await.is_err()
         {
             // The body is incomplete. The client gets the data so far, and then a reset that shows
             // the failure. The stall timeout bounds the wait for a client that does not read.
@@ -171,68 +174,6 @@ fn date() -> HeaderValue {
             *cached = (second, value);
         }
         cached.1.clone()
-    })
-}
-
-/// The response body failed, or the client reset the stream.
-struct StreamBroken;
-
-impl From<h2::Error> for StreamBroken {
-    fn from(_: h2::Error) -> Self {
-        Self
-    }
-}
-
-/// Sends the body as fast as the client's window allows, and ends the stream. After an error, the
-/// caller must reset the stream.
-///
-/// The body starts the stall timeout with each frame, which bounds the wait for the window.
-fn send_body(
-    body: &mut ResponseBody,
-    stream: &mut SendStream<Bytes>,
-    buffers: &StreamBuffers,
-) -> impl Future<Output = Result<(), StreamBroken>> {
-    // Each data frame waits here until the window has room. Only then is the next one read.
-    let mut unsent: Option<Bytes> = None;
-    poll_fn(move |cx| {
-        loop {
-            if stream.poll_reset(cx).is_ready() {
-                return Poll::Ready(Err(StreamBroken));
-            }
-
-            while unsent.as_ref().is_some_and(|data| !data.is_empty()) && stream.capacity() == 0 {
-                // `None` means that the stream can send no more data.
-                ready!(stream.poll_capacity(cx)).ok_or(StreamBroken)??;
-            }
-
-            if let Some(data) = unsent.take() {
-                let ends = body.is_end_stream();
-                stream.send_data(data, ends)?;
-                if ends {
-                    return Poll::Ready(Ok(()));
-                }
-            }
-
-            // If the body's end was not known at its last data, an empty frame ends the stream.
-            let Some(frame) = ready!(Pin::new(&mut *body).poll_frame(cx)) else {
-                return Poll::Ready(Ok(stream.send_data(Bytes::new(), true)?));
-            };
-
-            match frame.map_err(|_| StreamBroken)?.into_data() {
-                Ok(data) => {
-                    // One byte of window is enough to queue the frame. A larger claim, or one
-                    // without data, would take the connection's window from other streams.
-                    stream.reserve_capacity(usize::from(!data.is_empty()));
-                    // The charge lasts until h2 has written or discarded the data.
-                    unsent = Some(buffers.charge_response_data(data));
-                }
-                // This is no failure: a frame without data has the trailers, which end the stream.
-                Err(frame) => {
-                    let trailers = frame.into_trailers().unwrap_or_default();
-                    return Poll::Ready(Ok(stream.send_trailers(trailers)?));
-                }
-            }
-        }
     })
 }
 

@@ -6,7 +6,7 @@
 //! It sends no ping. A slow client finds a ping only behind its unread data, so TCP's keep-alive
 //! detects a vanished client instead.
 
-use super::flood::{FloodGuard, TrafficReport};
+use super::flood::{FloodGuard, PREFACE_BYTES, TrafficReport};
 use super::response::respond;
 use super::stall_timeout::with_stall_timeout;
 use super::stream_limit::admit;
@@ -15,6 +15,7 @@ use crate::accept::client_body::ClientBody;
 use crate::accept::client_stream::ClientStream;
 use crate::accept::rejections;
 use crate::closing::Work;
+use crate::http2::paced::Paced;
 use crate::observe::guards::Guard;
 use crate::runtime::context::{Context, Core};
 use bytes::Bytes;
@@ -33,7 +34,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 2 * WINDOW_BYTES;
 /// Response bytes that a stream may queue.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
-type Transport = FloodGuard<ClientStream>;
+type Transport = FloodGuard<Paced<ClientStream>>;
 
 /// A future that serves the connection until it ends.
 pub(crate) struct Http2Server {
@@ -61,6 +62,9 @@ impl Http2Server {
         head_bytes_max: u32,
     ) -> Self {
         let traffic = Rc::<TrafficReport>::default();
+        let buffers = StreamBuffers::new(&context.timeouts.memory, head_bytes_max);
+        let io = Paced::new(io, PREFACE_BYTES as usize, &buffers.uploads);
+
         let handshake = Builder::new()
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -71,7 +75,6 @@ impl Http2Server {
             .handshake(FloodGuard::new(io, Rc::clone(&traffic)));
 
         let state = ServerState::Handshake(Box::new(handshake));
-        let buffers = StreamBuffers::new(&context.timeouts.memory, head_bytes_max);
         Self {
             core,
             context,

@@ -88,6 +88,17 @@ proptest! {
 }
 
 #[tokio::test]
+async fn a_closed_path_stays_closed_as_a_parameter() {
+    let routes = "{ name = 'closed', path = '/app/admin/*', respond.status = 403 }, \
+                  { name = 'open', strip_prefix = '/app', rewrite = [{ to = '/index.php?p={path}' }] }";
+    let proxy = with_routes(&[("one", upstream("one").await)], routes).await;
+
+    for (path, status) in [("/appadmin/a", "403"), ("/app/users", "200")] {
+        assert_eq!(&ask(proxy.own, &get(path)).await[9..12], status, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn a_closed_route_takes_no_path_that_only_resembles_its_own() {
     let upstreams = [("one", upstream("one").await)];
     for (closed, open, path) in [
