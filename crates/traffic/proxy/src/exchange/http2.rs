@@ -4,7 +4,7 @@
 //! h2 would close the connection for all its requests when they become too many.
 
 use super::upload::RequestBody;
-use crate::http2::paced::Paced;
+use crate::http2::paced::{Paced, SMALL_FRAME_BUDGET};
 use crate::http2::received::{ReceivedBodies, ReceivedBody};
 use crate::http2::sending::send_body;
 use bytes::Bytes;
@@ -56,6 +56,9 @@ impl Http2Connection {
         let (sender, mut connection) = Builder::new()
             .enable_push(false)
             .initial_max_send_streams(0)
+            .data_frame_budget(SMALL_FRAME_BUDGET)
+            // Late frames of cancelled requests must not close the connection.
+            .max_local_error_reset_streams(None)
             .max_header_list_size(head_bytes_max)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(STREAMS_MAX * STREAM_WINDOW_BYTES)

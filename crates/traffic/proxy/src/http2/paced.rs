@@ -1,7 +1,7 @@
 //! Pauses the reading of a connection, so that its bodies can be compacted.
 //!
-//! h2 reads all that has arrived, and closes a connection that has queued a few thousand small
-//! frames. One busy gRPC stream sends that many within milliseconds.
+//! h2 reads all that has arrived, and needs a few hundred bytes for each frame that it queues. One
+//! busy gRPC stream sends thousands of small frames within milliseconds.
 
 use super::frame_scanner::FrameScanner;
 use super::received::ReceivedBodies;
@@ -13,6 +13,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Number of frames of data after which the reading pauses.
 const FRAMES_PER_TURN: u32 = 256;
+/// The turns replace h2's own budget for small frames. That budget closes the whole connection, and
+/// never gets back the frames that were in flight when a stream was cancelled.
+pub(crate) const SMALL_FRAME_BUDGET: usize = usize::MAX;
 
 /// A connection that h2 reads in turns. [`ReceivedBodies::compact`] begins the next turn.
 pub(crate) struct Paced<T> {

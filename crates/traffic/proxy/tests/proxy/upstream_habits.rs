@@ -108,31 +108,40 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 const SETTINGS_ACK: [u8; 9] = [0, 0, 0, 4, 1, 0, 0, 0, 0];
 const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
 const PING: u8 = 6;
 /// The encoded header `:status: 200`.
 const OK: u8 = 0x88;
+
+/// Sends the head of a response to the first request. Fails on the proxy's first connection, which
+/// only asks for the protocol.
+async fn accept_request(stream: &mut TcpStream) -> std::io::Result<()> {
+    stream.read_exact(&mut [0; PREFACE.len()]).await?;
+    stream.write_all(&[SETTINGS, SETTINGS_ACK].concat()).await?;
+    frame_of_type(stream, HEADERS).await?;
+    stream
+        .write_all(&[0, 0, 1, HEADERS, 4, 0, 0, 0, 1, OK])
+        .await
+}
+
+/// Returns when the proxy has read all messages, which its response to a ping shows.
+async fn send_small_messages(stream: &mut TcpStream) {
+    let ping = [&[0, 0, 8, PING][..], &[0; 13]].concat();
+    stream
+        .write_all(&[small_messages(), ping].concat())
+        .await
+        .unwrap();
+    frame_of_type(stream, PING).await.unwrap();
+}
 
 #[tokio::test]
 async fn a_burst_of_small_messages_waits_for_a_slow_client() {
     static HAS_ARRIVED: Notify = Notify::const_new();
     let upstream = scripted(async |mut stream: TcpStream| {
-        stream.read_exact(&mut [0; PREFACE.len()]).await.unwrap();
-        stream
-            .write_all(&[SETTINGS, SETTINGS_ACK].concat())
-            .await
-            .unwrap();
-
-        // The proxy's first connection only asks for the protocol.
-        if frame_of_type(&mut stream, HEADERS).await.is_err() {
+        if accept_request(&mut stream).await.is_err() {
             return;
         }
-
-        // The response to the ping shows that the proxy has read all messages.
-        let head = [0, 0, 1, HEADERS, 4, 0, 0, 0, 1, OK];
-        let ping = [&[0, 0, 8, PING][..], &[0; 13]].concat();
-        let frames = [&head[..], &small_messages(), &ping].concat();
-        stream.write_all(&frames).await.unwrap();
-        frame_of_type(&mut stream, PING).await.unwrap();
+        send_small_messages(&mut stream).await;
         HAS_ARRIVED.notify_one();
         std::future::pending::<()>().await;
     });
@@ -159,6 +168,30 @@ async fn a_burst_of_small_messages_waits_for_a_slow_client() {
         received += bytes;
     }
     assert_eq!(received, SMALL_MESSAGES);
+}
+
+#[tokio::test]
+async fn messages_in_flight_after_a_cancellation_close_no_connection() {
+    static IS_STILL_OPEN: Notify = Notify::const_new();
+    let upstream = scripted(async |mut stream: TcpStream| {
+        if accept_request(&mut stream).await.is_err() {
+            return;
+        }
+        frame_of_type(&mut stream, RST_STREAM).await.unwrap();
+
+        send_small_messages(&mut stream).await;
+        IS_STILL_OPEN.notify_one();
+    });
+    let proxy = TestProxy::with(&[("one", upstream.await)], |spec| {
+        spec.upstreams[0].protocol = UpstreamProtocol::H2c;
+    })
+    .await;
+
+    let mut client = TcpStream::connect(proxy.own).await.unwrap();
+    client.write_all(get("/web/").as_bytes()).await.unwrap();
+    read_until(&mut client, b"\r\n\r\n").await;
+    drop(client);
+    timeout(SOON, IS_STILL_OPEN.notified()).await.unwrap();
 }
 
 #[tokio::test]

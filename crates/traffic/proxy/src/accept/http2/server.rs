@@ -15,7 +15,7 @@ use crate::accept::client_body::ClientBody;
 use crate::accept::client_stream::ClientStream;
 use crate::accept::rejections;
 use crate::closing::Work;
-use crate::http2::paced::Paced;
+use crate::http2::paced::{Paced, SMALL_FRAME_BUDGET};
 use crate::observe::guards::Guard;
 use crate::runtime::context::{Context, Core};
 use bytes::Bytes;
@@ -71,6 +71,7 @@ impl Http2Server {
             .max_send_buffer_size(SEND_BUFFER_BYTES)
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(RESETS_MAX)
+            .data_frame_budget(SMALL_FRAME_BUDGET)
             .max_header_list_size(head_bytes_max)
             .handshake(FloodGuard::new(io, Rc::clone(&traffic)));
 
