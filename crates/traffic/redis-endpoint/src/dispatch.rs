@@ -198,7 +198,7 @@ impl Dispatcher {
             (CallsScript, _) => self.call_script(message, received_at),
             // These are ordinary commands within a transaction, in which Redis does not block.
             (Blocking(_) | Scan { .. } | CountsSubscribers, Some(_)) => {
-                self.take(message, Once, received_at)
+                self.take(message, Once, received_at);
             }
             (Unshared | Undecided(_), _) => {
                 self.dedicate();
