@@ -74,9 +74,14 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
         let hold_off = self.hold_off?;
         let factor = (2 * (hold_off.fruitless_terms - 1)).min(TERM_TIME_MAX) as u32;
 
-        // Whatever their jitter, neighbours stay a heartbeat apart. That covers a round trip.
-        let behind = f64::from(2 * self.position()) + hold_off.jitter;
-        Some(hold_off.began + timing.election_max * factor + timing.heartbeat.mul_f64(behind))
+        // Whatever their jitter and their clocks' rates, neighbours stay about a heartbeat apart.
+        // That covers a round trip.
+        let mut wait = timing.election_max * factor;
+        for _ in 0..self.position() {
+            let on_any_clock = timing.outlast(wait).saturating_sub(timing.slack);
+            wait = on_any_clock + 2 * timing.heartbeat;
+        }
+        Some(hold_off.began + wait + timing.heartbeat.mul_f64(hold_off.jitter))
     }
 
     /// Returns the earliest time to stand:
@@ -209,8 +214,11 @@ mod tests {
     }
 
     #[test]
-    fn after_a_split_vote_the_jitter_brings_no_two_positions_together() {
-        let timing = Timing::of(Profile::Wan);
+    fn after_a_split_vote_neither_jitter_nor_drift_brings_two_positions_together() {
+        let timing = Timing {
+            drift_ppm: 100_000,
+            ..Timing::of(Profile::Wan)
+        };
         let began = Instant::now();
         let stands_at = |me, jitter| {
             let turn = ElectionTimer {
@@ -225,10 +233,12 @@ mod tests {
                     jitter,
                 }),
             };
-            turn.holds_off_until(&timing).unwrap()
+            turn.holds_off_until(&timing).unwrap() - began
         };
 
-        assert!(stands_at(2, 0.0) >= stands_at(1, 0.99) + timing.heartbeat);
+        let on_slow_clock = stands_at(1, 0.99).div_f64(0.9);
+        let on_fast_clock = stands_at(2, 0.0).div_f64(1.1);
+        assert!(on_fast_clock >= on_slow_clock + timing.heartbeat / 2);
     }
 
     #[test]
