@@ -227,11 +227,12 @@ fn delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Duration {
     }
 
     // A candidate may have lost its uplink in the same moment, and must have time to notice that.
-    // Evidence from probes of a path has already taken that time.
+    // Evidence from probes of a path has already taken that time. An obstacle on the owner's host,
+    // such as an expired certificate, has nothing to do with an uplink.
     let mut long = view.timing.detection_time();
     let is_from_probes =
         evidence.is_from_observers() || evidence == Evidence::Path(PathFault::TargetSilent);
-    if ip.probe_target.is_some() && !is_from_probes {
+    if ip.probe_target.is_some() && !is_from_probes && evidence != Evidence::Unable {
         long = long.max(TARGET_DELAY);
     }
 

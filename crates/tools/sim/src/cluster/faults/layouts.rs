@@ -370,6 +370,13 @@ mod tests {
     }
 
     #[test]
+    fn a_probe_target_does_not_delay_the_move_for_an_expired_certificate() {
+        // This seed has the profile `lan` and a probe target.
+        let fault = LastingFault::Obstructed(Role::Owner, Obstacle::CertificateEnded);
+        assert_eq!(compare(&Run::of(780_100_144), fault).violation, None);
+    }
+
+    #[test]
     fn each_seeded_bug_breaks_its_own_rule() {
         for (bug, rule) in [
             (
