@@ -171,6 +171,15 @@ pub(super) const DIFFERENCES: &[Difference] = &[
                 && (it.has_statuses("404", "404") || it.has_statuses("502", "502"))
         },
     },
+    // A site's lifetimes are meant for its content.
+    Difference {
+        name: "`Cache-Control` of an error",
+        covers: |it| {
+            it.field == "cache-control"
+                && it.values_of(it.field).1 == Some("no-store")
+                && it.twinsite["status"].starts_with(['4', '5'])
+        },
+    },
     // The upstream is usually back, or replaced, within seconds.
     Difference {
         name: "an unreachable upstream",

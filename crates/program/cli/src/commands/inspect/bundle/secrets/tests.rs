@@ -34,7 +34,7 @@ FloatingIpSpec: address gateway probe_target
 HealthSpec: host
 MatchSpec: hosts methods path_regex paths
 NodeSpec: api http https peer
-ProbeOverrides: host
+ProbeOverrides: contains host
 RedisSentinelSpec: addresses name
 RedisServerSpec: address
 RedisSpec: url
