@@ -26,6 +26,13 @@ struct Report {
 }
 
 impl Report {
+    /// Whether a crash has interrupted a transaction of RQ. Its worker then exits, as with a plain
+    /// Redis.
+    fn has_lost_a_transaction(&self) -> bool {
+        let errors = self.errors.concat();
+        errors.contains("rq/worker") && errors.contains("in _execute_transaction")
+    }
+
     fn is_flawless(&self) -> bool {
         let was_busy = self.accepted > 2;
         let ran_each_once = self.lost == 0 && self.doubled == 0;
@@ -104,7 +111,9 @@ mod sample {
         start_jobs(&mut programs);
         lab.kill(&ProcessName::ManagedRedis(primary.clone()));
         lab.wait_for_primary(&lab.other(&primary));
-        assert_reports(&mut programs, "killed primary", |report| report.is_working);
+        assert_reports(&mut programs, "killed primary", |report| {
+            report.is_working || report.has_lost_a_transaction()
+        });
 
         drop(programs);
         let mut clear_cache = lab.endpoints[&first].command("python3");
