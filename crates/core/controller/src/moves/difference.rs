@@ -3,6 +3,7 @@
 //!
 //! The *back-off* keeps an address from returning soon to a node that has lost it for a fault.
 
+use super::provider_calls;
 use crate::evidence::grade::{self, Evidence, Flaw, Grade, Outside};
 use crate::evidence::leader_term::{DifferenceTimer, DifferenceTimers, ServiceRecord};
 use crate::evidence::routes;
@@ -108,6 +109,12 @@ pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceT
     let mut timers = BTreeMap::new();
     for Difference { flaw, better } in current(view, ip) {
         let delay = delay(view, ip, flaw.evidence);
+
+        // No probe can reach the owner before the provider's route does, so the time starts then.
+        let is_too_early =
+            flaw.evidence.is_from_observers() && provider_calls::is_on_way_to_owner(view, ip);
+        let before = if is_too_early { None } else { before };
+
         for node in grade::others(view, ip, owner.node) {
             let at = match before.and_then(|timers| timers.get(&(flaw.evidence, node))) {
                 Some(DifferenceTimer {

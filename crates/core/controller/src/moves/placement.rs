@@ -7,7 +7,6 @@
 use super::crash_loop;
 use super::difference::{self, Difference};
 use super::owner_state::{self, OwnerState, has_successor};
-use super::provider_calls;
 use super::results;
 use super::rule_result::RuleResult;
 use super::rules::{self, MoveUrgency};
@@ -396,9 +395,6 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
 fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let difference = difference::due(view, ip)?;
     let is_from_observers = difference.flaw.evidence.is_from_observers();
-    if is_from_observers && provider_calls::is_on_way_to_owner(view, ip) {
-        return None;
-    }
 
     let name = view.name(owner.node);
     let why = &difference.flaw.why;

@@ -153,6 +153,24 @@ fn an_owner_is_judged_by_probes_only_after_the_provider_has_ended_its_task() {
 }
 
 #[test]
+fn probes_from_before_a_late_route_do_not_count_against_the_owner() {
+    let mut cluster = routed();
+    cluster.provider.slow = true;
+    cluster.unreachable.insert(SBG_1);
+    begin_move(&mut cluster, SBG_1);
+    cluster.run(150 * PROVIDER_CALL);
+
+    // The probes need a moment to find the new route.
+    cluster.provider.busy = false;
+    cluster.provider.to = Some(SBG_1);
+    cluster.run(SECOND);
+    cluster.unreachable.clear();
+    cluster.run(30 * SECOND);
+    assert!(cluster.is_settled());
+    assert_eq!(cluster.owner_node(), Some(SBG_1));
+}
+
+#[test]
 fn a_move_that_has_waited_for_an_earlier_task_also_waits_for_its_own() {
     let mut cluster = routed();
     cluster.provider.slow = true;
