@@ -7,6 +7,8 @@ mod closing;
 mod dynamic;
 mod exclusions;
 mod hosts;
+pub(crate) mod name_server;
+mod names;
 mod operate;
 mod ovh;
 mod services;
@@ -86,7 +88,7 @@ impl Hosts {
         let addresses: Vec<_> = spec
             .floating_ips
             .iter()
-            .map(|ip| ip.address.to_string())
+            .map(|ip| ip.address.unwrap().to_string())
             .collect();
         assert_eq!(addresses, [FIRST_ENTRANCE, SECOND_ENTRANCE]);
 

@@ -85,7 +85,7 @@ fn apply(lab: &PersistentLab, provider: ProviderKind, servers: &str) {
 
     let mut ip = spec.floating_ips[0].clone();
     ip.name = "routed".parse().unwrap();
-    ip.address = "198.51.100.7".parse().unwrap();
+    ip.address = "198.51.100.7".parse().ok();
     ip.ports = vec![8080];
     ip.provider = provider;
     ip.interface = Some("lo".to_owned().try_into().unwrap());

@@ -101,7 +101,7 @@ fn add_address(lab: &PersistentLab) -> ClusterSpec {
 
     let mut ip = spec.floating_ips[0].clone();
     ip.name = "routed".parse().unwrap();
-    ip.address = ADDRESS.parse::<IpAddr>().unwrap();
+    ip.address = Some(ADDRESS.parse::<IpAddr>().unwrap());
     ip.ports = vec![8080];
     ip.provider = ProviderKind::Exec;
     ip.interface = Some("lo".to_owned().try_into().unwrap());

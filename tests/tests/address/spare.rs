@@ -33,12 +33,12 @@ impl TwoSites {
     fn add_spare(&mut self) {
         let first = self.spec.floating_ips[0].clone();
         let address = match first.address {
-            IpAddr::V4(shared) if shared != ROUTED => (shared.to_bits() + 1).into(),
+            Some(IpAddr::V4(shared)) if shared != ROUTED => (shared.to_bits() + 1).into(),
             _ => ROUTED_SPARE,
         };
         self.spec.floating_ips.push(FloatingIpSpec {
             name: "spare".parse().unwrap(),
-            address: address.into(),
+            address: Some(address.into()),
             spare_of: Some(first.name.clone()),
             ..first
         });

@@ -80,7 +80,7 @@ impl TwoSites {
         }
         self.spec.timing.provider_call = Some(HumanDuration(Duration::from_secs(2)));
         let ip = &mut self.spec.floating_ips[0];
-        ip.address = ROUTED.into();
+        ip.address = Some(ROUTED.into());
         ip.provider = ProviderKind::Ovh;
         ip.interface = "lo".to_owned().try_into().ok();
         (simulator, runtime)
@@ -95,7 +95,7 @@ impl TwoSites {
         self.lab.apply(&self.spec);
         let ip = &self.spec.floating_ips[0];
         self.wait("a good status", |status| {
-            status["floating_ips"][0]["address"] == ip.address.to_string()
+            status["floating_ips"][0]["address"] == ip.address.unwrap().to_string()
                 && status["headline"]["severity"] == "good"
         });
         if self.lab.owner() != "gra-1" {
@@ -103,7 +103,7 @@ impl TwoSites {
                 .ask(&["switchover", "--to", "gra"])
                 .assert_success();
         }
-        Client::start(&self.lab, SocketAddr::new(ip.address, ip.ports[0]))
+        Client::start(&self.lab, SocketAddr::new(ip.address.unwrap(), ip.ports[0]))
     }
 
     #[track_caller]

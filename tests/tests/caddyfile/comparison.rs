@@ -110,7 +110,7 @@ impl Environment {
 
         let ip = &spec.floating_ips[0];
         for port in &ip.ports {
-            let answer = || Case(&format!("GET :{port}/marker")).send(ip.address);
+            let answer = || Case(&format!("GET :{port}/marker")).send(ip.address.unwrap());
             wait_until("the new routes", TIMEOUT, || {
                 answer().is_ok_and(|fields| fields["body"] == name)
             });

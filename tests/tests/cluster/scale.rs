@@ -84,15 +84,15 @@ async fn the_loss_of_an_owner_of_many_addresses_is_one_failover() {
     let mut lab = grown_cluster(|spec| {
         spec.policy.failovers_max = 1;
         let first = spec.floating_ips[0].clone();
-        let IpAddr::V4(address) = first.address else {
-            panic!("{}", first.address)
+        let Some(IpAddr::V4(address)) = first.address else {
+            panic!("{:?}", first.address)
         };
 
         let [a, b, ..] = address.octets();
         spec.floating_ips
             .extend((1..FLOATING_IPS_MAX).map(|n| FloatingIpSpec {
                 name: format!("ip-{n}").parse().unwrap(),
-                address: Ipv4Addr::new(a, b, 5, n.try_into().unwrap()).into(),
+                address: Some(Ipv4Addr::new(a, b, 5, n.try_into().unwrap()).into()),
                 ..first.clone()
             }));
     })

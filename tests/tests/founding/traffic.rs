@@ -4,7 +4,7 @@ use super::hosts::DESK;
 use super::two_sites::{FLOATING, GRA, SBG, TwoSites};
 use parking_lot::Mutex;
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
@@ -87,7 +87,11 @@ impl Client {
 }
 
 pub(super) fn connect() -> io::Result<Connection> {
-    let stream = TcpStream::connect_timeout(&FLOATING, Duration::from_millis(200))?;
+    connect_to(FLOATING, Duration::from_millis(200))
+}
+
+pub(super) fn connect_to(address: SocketAddr, timeout: Duration) -> io::Result<Connection> {
+    let stream = TcpStream::connect_timeout(&address, timeout)?;
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
     Ok(BufReader::new(stream))
 }

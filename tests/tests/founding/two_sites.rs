@@ -36,9 +36,9 @@ const PROVIDER_DELAY: Duration = Duration::from_secs(3);
 pub(super) struct TwoSites(pub(super) Hosts, pub(super) Option<ExecProvider>);
 
 impl TwoSites {
-    /// Creates the network and the hosts' files.
-    pub(super) fn new(edit: impl FnOnce(&mut ClusterSpec)) -> Self {
-        let mut this = Self(Hosts::new(), None);
+    /// Creates the network, without a cluster.
+    pub(super) fn network() -> Self {
+        let this = Self(Hosts::new(), None);
         let router = this.0.namespace(ROUTER);
         this.sh(
             ROUTER,
@@ -61,7 +61,13 @@ impl TwoSites {
             );
             this.sh(host, &connect);
         }
+        this
+    }
 
+    /// Creates the network and the hosts' files.
+    pub(super) fn new(edit: impl FnOnce(&mut ClusterSpec)) -> Self {
+        let mut this = Self::network();
+        let router = this.0.namespace(ROUTER);
         let init = format!(
             "twinsite init --site gra={GRA} --site sbg={SBG} --witness wit={WITNESS} --instance \
              gra={GRA}:3443 --announce gra=203.0.113.1 --instance sbg={SBG}:3443 --announce \
@@ -83,22 +89,22 @@ impl TwoSites {
 
         fs::write(file, to_toml(&spec).unwrap()).unwrap();
         this.0.run(DESK, "twinsite init --spec meet/cluster.toml");
-        for (host, site, ..) in &PUBLIC[..3] {
-            this.0.run(
-                host,
-                &format!(
-                    "cp -r meet/hosts/{site}-1/. /etc/twinsite; mkdir /run/twinsite/announced"
-                ),
-            );
-            // The former owner learns of a new route from the others, and so later than they do.
-            if *host == WITNESS
-                && let Some(provider) = this.1.as_ref()
-            {
-                provider.add_to(&this.0.of(host).join("etc/twinsite/node.toml"));
-            }
-        }
+        this.install_files();
 
+        // The former owner learns of a new route from the others, and so later than they do.
+        if let Some(provider) = this.1.as_ref() {
+            provider.add_to(&this.0.of(WITNESS).join("etc/twinsite/node.toml"));
+        }
         this
+    }
+
+    /// Gives each host the files that `init` has written for it.
+    pub(super) fn install_files(&self) {
+        for (host, site, ..) in &PUBLIC[..3] {
+            let copy = format!("cp -r meet/hosts/{site}-1/. /etc/twinsite");
+            self.0
+                .run(host, &format!("{copy}; mkdir /run/twinsite/announced"));
+        }
     }
 
     /// Gives the public side IPv6 too. The address of `sbg` is [`SECOND_ENTRANCE`].

@@ -5,6 +5,7 @@
 mod deploy;
 mod field;
 mod hosts;
+mod names;
 mod tutorial;
 mod upgrade;
 

@@ -114,7 +114,7 @@ fn media_reaches_its_instance_before_and_after_a_move() {
         upstream.address = instance.address.to_string();
     }
     let before = to_toml(&spec).unwrap();
-    let floating = spec.floating_ips[0].address;
+    let floating = spec.floating_ips[0].address.unwrap();
     let plan = MediaPlan::of(&spec).unwrap();
     for (upstream, ports) in plan.iter() {
         cluster.receive_media(upstream, [ports.media().first(), ports.probe()]);

@@ -7,16 +7,17 @@
 //! the address follows the lease.
 //!
 //! The host's network configuration assigns the address, or this program adds it to an interface
-//! and leaves it there.
+//! and leaves it there. With failover by DNS, the host serves in the same way at its own addresses.
 
 use crate::clock::Lease;
+use crate::host_networks::local_address;
 use crate::netlink;
 use crate::ports::{self, PortListeners};
 use crate::provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
 };
 use parking_lot::{Mutex, MutexGuard};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
@@ -45,6 +46,44 @@ pub enum Admission {
     Closed = 2,
 }
 
+/// The addresses at which the clients arrive.
+pub enum Entrance {
+    /// An address that every candidate has. `interface` receives it if the host lacks it, which
+    /// needs `CAP_NET_ADMIN`.
+    Shared {
+        address: IpAddr,
+        interface: Option<InterfaceName>,
+    },
+    /// This host's own public addresses, as the function returns them. They may change.
+    Own(Box<dyn Fn() -> Vec<IpAddr> + Send + Sync>),
+}
+
+impl Entrance {
+    /// Returns the local addresses to listen at. It may block briefly.
+    fn prepare(&self) -> Result<Vec<IpAddr>, AddressProviderError> {
+        match self {
+            Self::Shared { address, interface } => {
+                match interface {
+                    Some(interface) => netlink::ensure_assigned(*address, interface)?,
+                    None => netlink::check_assigned(*address)?,
+                }
+                Ok(vec![*address])
+            }
+            Self::Own(public_addresses) => {
+                // A missing IP version must not stop the other one.
+                let public = public_addresses();
+                let local: Vec<_> = public.iter().copied().filter_map(local_address).collect();
+                match public.first() {
+                    Some(address) if local.is_empty() => {
+                        Err(AddressProviderError::NoWayTo(*address))
+                    }
+                    _ => Ok(local),
+                }
+            }
+        }
+    }
+}
+
 /// Permission to answer at a routed address, valid while this host serves there.
 #[derive(Clone)]
 pub struct ServePermit(Arc<State>);
@@ -67,11 +106,11 @@ impl ServePermit {
 
 struct State {
     ip: FloatingIpName,
-    address: IpAddr,
-    interface: Option<InterfaceName>,
-    /// Socket addresses to serve.
-    addresses: Mutex<Vec<SocketAddr>>,
-    /// Notified when `addresses` changes.
+    entrance: Entrance,
+    /// The local addresses of the entrance, as of the last check.
+    hosts: Mutex<Vec<IpAddr>>,
+    ports: Mutex<Vec<u16>>,
+    /// Notified when `ports` changes.
     ports_changed: Notify,
     admission: AtomicU8,
     /// The lease that allows this node to claim the address.
@@ -91,8 +130,14 @@ impl State {
         self.failure.lock()
     }
 
-    fn addresses(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
-        self.addresses.lock()
+    /// Returns the socket addresses to serve.
+    fn addresses(&self) -> Vec<SocketAddr> {
+        let ports = self.ports.lock().clone();
+        let hosts = self.hosts.lock();
+        hosts
+            .iter()
+            .flat_map(|host| ports::at(*host, &ports))
+            .collect()
     }
 
     fn closed_port(&self) -> MutexGuard<'_, Option<String>> {
@@ -114,10 +159,9 @@ impl State {
     }
 
     fn ensure_assigned(&self) -> Result<(), AddressProviderError> {
-        match &self.interface {
-            Some(interface) => netlink::ensure_assigned(self.address, interface),
-            None => netlink::check_assigned(self.address),
-        }
+        let hosts = self.entrance.prepare()?;
+        *self.hosts.lock() = hosts;
+        Ok(())
     }
 }
 
@@ -144,21 +188,23 @@ pub struct RoutedAddress {
 
 impl RoutedAddress {
     /// Starts to serve as far as `admission` allows; it is polled several times a second.
-    /// `interface` receives the address if the host lacks it (needs `CAP_NET_ADMIN`). `accepted`
-    /// creates the connection handler.
+    /// `accepted` creates the connection handler.
     pub fn start(
         ip: &FloatingIpName,
-        address: IpAddr,
+        entrance: Entrance,
         ports: &[u16],
-        interface: Option<InterfaceName>,
         accepted: impl FnOnce(ServePermit) -> Arc<dyn ConnectionAcceptor>,
         admission: impl Fn() -> Admission + Send + 'static,
     ) -> Self {
+        let hosts = match &entrance {
+            Entrance::Shared { address, .. } => vec![*address],
+            Entrance::Own(public_addresses) => public_addresses(),
+        };
         let state = Arc::new(State {
             ip: ip.clone(),
-            address,
-            interface,
-            addresses: Mutex::new(ports::at(address, ports)),
+            entrance,
+            hosts: Mutex::new(hosts),
+            ports: Mutex::new(ports.to_vec()),
             ports_changed: Notify::new(),
             admission: AtomicU8::new(Admission::Closed as u8),
             lease: Mutex::default(),
@@ -231,7 +277,7 @@ impl AddressListeners {
         let assigned = tokio::task::spawn_blocking(move || state.ensure_assigned()).await;
         assigned.unwrap_or(Ok(()))?; // the process is shutting down
 
-        let addresses = self.state.addresses().clone();
+        let addresses = self.state.addresses();
         let opened = self
             .listening
             .open(&addresses, &self.acceptor, &Handle::current());
@@ -273,8 +319,12 @@ impl AddressProvider for RoutedAddress {
             }
         }
 
-        let first = self.state.addresses().first().copied();
-        let address = first.unwrap_or_else(|| SocketAddr::new(self.state.address, 0));
+        let host = self.state.hosts.lock().first().copied();
+        let port = self.state.ports.lock().first().copied();
+        let address = SocketAddr::new(
+            host.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+            port.unwrap_or(0),
+        );
         let held = match failure {
             Some(why) => Err(AddressProviderError::Refused { address, why }),
             None => Ok(()),
@@ -283,8 +333,7 @@ impl AddressProvider for RoutedAddress {
     }
 
     fn set_ports(&self, ports: &[u16]) {
-        let addresses = ports::at(self.state.address, ports);
-        if std::mem::replace(&mut *self.state.addresses(), addresses.clone()) != addresses {
+        if std::mem::replace(&mut *self.state.ports.lock(), ports.to_vec()) != ports {
             self.state.ports_changed.notify_one();
         }
     }

@@ -1,6 +1,6 @@
 //! The networks that this host is attached to, and its own addresses on the way to the Internet.
 
-use crate::netlink::DISTANT_CLIENTS;
+use crate::netlink::{DISTANT_CLIENTS, is_local};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use twinsite_model::spec::Cidr;
 
@@ -34,4 +34,16 @@ pub fn public_addresses() -> Vec<IpAddr> {
         Some(socket.local_addr().ok()?.ip())
     };
     DISTANT_CLIENTS.into_iter().filter_map(source).collect()
+}
+
+/// Returns the address at which the packets for a public address of this host arrive. That is the
+/// address itself, or behind NAT the source address of the default route. Returns `None` if the host
+/// has neither.
+pub fn local_address(public: IpAddr) -> Option<IpAddr> {
+    if is_local(public).unwrap_or(true) {
+        return Some(public);
+    }
+
+    let mut sources = public_addresses().into_iter();
+    sources.find(|source| source.is_ipv4() == public.is_ipv4())
 }

@@ -11,11 +11,11 @@ mod ports;
 mod provider;
 
 pub use bound_address::{
-    ADMISSION_DELAY, Admission, RoutedAddress, ServePermit, preflight_check_routed,
+    ADMISSION_DELAY, Admission, Entrance, RoutedAddress, ServePermit, preflight_check_routed,
 };
 pub use clock::{Lease, boot_now};
 pub use connection::{ConnectionTuple, Flow};
-pub use host_networks::{host_networks, public_addresses};
+pub use host_networks::{host_networks, local_address, public_addresses};
 pub use loopback::{Loopback, address_is_free};
 #[doc(hidden)]
 pub use netlink::Layer;

@@ -69,6 +69,12 @@ pub enum AddressProviderError {
          \"lo\"` in its [[floating_ip]]"
     )]
     Absent(IpAddr),
+    /// A host lacks its public address, and has no route through which NAT could deliver it.
+    #[error(
+        "this host has neither {0} nor a default route of that IP version: correct its network \
+         configuration, or its `public_addresses`"
+    )]
+    NoWayTo(IpAddr),
     /// A listener remains after the release.
     #[error("{0} still has a listener after its release")]
     StillThere(SocketAddr),

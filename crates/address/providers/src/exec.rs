@@ -8,6 +8,7 @@
 //! another move after that time, and a late request could undo that move.
 
 mod group;
+mod records;
 
 use super::pending_call::PendingCall;
 use super::servers::{RouteTargets, unnamed};
@@ -296,13 +297,7 @@ impl Route {
             .await
         {
             Ok(response) => response.findings.into_iter().take(8).collect(),
-            Err(
-                RoutedError::Refused(why)
-                | RoutedError::Unanswered(why)
-                | RoutedError::Deferred(why),
-            ) => {
-                vec![why]
-            }
+            Err(error) => vec![error.into_cause()],
         }
     }
 }

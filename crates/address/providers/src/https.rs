@@ -7,12 +7,12 @@
 
 mod connect;
 
+pub(super) use connect::DeadlineStream;
 pub use connect::{ProviderEndpoint, ProviderEndpointError};
 
 use super::RoutedError;
 use super::budget::{Budget, Priority};
 use bytes::Bytes;
-use connect::DeadlineStream;
 use http::{HeaderValue, Request, StatusCode, header};
 use http_body_util::Full;
 use rustls::ClientConfig;

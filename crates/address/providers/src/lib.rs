@@ -1,6 +1,7 @@
 #![doc = include_str!("../OVERVIEW.md")]
 
 mod budget;
+mod dns;
 mod exec;
 mod hetzner;
 mod https;
@@ -12,6 +13,7 @@ mod servers;
 mod strict_server;
 
 pub use budget::RequestBudgets;
+pub use dns::{DnsClient, NameHost, NameTargets, Rfc2136Config, TokenConfig, TsigKey, records};
 pub use exec::{ExecClient, ExecConfig};
 pub use hetzner::{HetznerConfig, HetznerRobot};
 pub use https::{ProviderEndpoint, ProviderEndpointError};
@@ -52,6 +54,12 @@ impl RoutedError {
     pub const fn retryable(&self) -> bool {
         matches!(self, Self::Unanswered(_))
     }
+
+    /// Returns the cause, without the kind of failure.
+    fn into_cause(self) -> String {
+        let (Self::Refused(why) | Self::Unanswered(why) | Self::Deferred(why)) = self;
+        why
+    }
 }
 
 /// A provider's API for one address.
@@ -80,6 +88,11 @@ pub trait RoutedApi: Send + Sync + 'static {
         until: BootTime,
     ) -> ProviderFuture<'a, Result<(), RoutedError>>;
 
+    /// For a name: returns the longest TTL that the last read has shown.
+    fn ttl(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Returns the provider's reason if the last read has shown that its newest task failed.
     fn task_failure(&self) -> Option<String> {
         None
@@ -105,5 +118,10 @@ pub trait RoutedApi: Send + Sync + 'static {
     /// with the remedy. It makes no change. Returns `None` if the rate limit allows no check now.
     fn preflight_check(&self) -> ProviderFuture<'_, Option<Vec<String>>> {
         Box::pin(std::future::ready(Some(Vec::new())))
+    }
+
+    /// Returns the settings at the provider that allow a move, but weaken it. It makes no change.
+    fn warnings(&self) -> ProviderFuture<'_, Result<Vec<String>, RoutedError>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
     }
 }

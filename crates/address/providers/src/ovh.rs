@@ -7,6 +7,7 @@
 //! | `api_types` | the API's response types |
 //! | `credential` | permissions and expiry of a consumer key |
 //! | `dns` | TXT records for the ACME challenge `dns-01` |
+//! | `records` | address records, for failover by DNS |
 //!
 //! A task moves the address in about a minute. The task may not be listed yet when the call
 //! returns, and an unanswered call may have started one. Both cases count as busy until the task is
@@ -17,6 +18,7 @@ mod api_types;
 mod client;
 mod credential;
 mod dns;
+mod records;
 mod signature;
 #[cfg(test)]
 mod tests;
@@ -30,6 +32,7 @@ use super::servers::{RouteTargets, is_same, unnamed};
 use super::{RoutedApi, RoutedError, Routing};
 use api_types::{IpView, MoveDestinations, Task};
 use client::{CallError, Client};
+use credential::NeededRight;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -286,7 +289,11 @@ impl Route {
         };
         let mut findings = self
             .client
-            .check_credential(&format!("{}/move", self.path))
+            .check_credential(&[NeededRight {
+                method: "POST",
+                path: &format!("{}/move", self.path),
+                rule: "/ip/*/move",
+            }])
             .await?;
 
         match self

@@ -30,8 +30,8 @@ impl SecretFile {
         Some(wall_time(modified))
     }
 
-    /// Reads the secret, or returns a one-line error.
-    pub(super) async fn read(&self) -> Result<String, String> {
+    /// Reads the whole file, or returns a one-line error.
+    pub(super) async fn read_text(&self) -> Result<String, String> {
         let with_path = |problem: &dyn fmt::Display| format!("{}: {problem}", self.0.display());
         let file = tokio::fs::File::open(&self.0)
             .await
@@ -48,13 +48,20 @@ impl SecretFile {
             )));
         }
 
+        Ok(text)
+    }
+
+    /// Reads the secret, or returns a one-line error.
+    pub(super) async fn read(&self) -> Result<String, String> {
+        let text = self.read_text().await?;
         let secret = text.trim_start_matches('\u{feff}').trim();
         let is_one = !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic());
         if is_one {
             Ok(secret.to_owned())
         } else {
-            Err(with_path(
-                &"the file must contain only the secret, on one line",
+            let path = self.0.display();
+            Err(format!(
+                "{path}: the file must contain only the secret, on one line"
             ))
         }
     }

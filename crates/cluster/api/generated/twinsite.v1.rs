@@ -316,6 +316,7 @@ pub struct Drain {
 pub struct FloatingIpState {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// With `records`: the owner's public address, or empty without an owner.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
     #[prost(uint32, repeated, tag = "3")]
@@ -344,6 +345,9 @@ pub struct FloatingIpState {
     /// Its spare, if it has one. `State.floating_ips` does not list spares, nor `State.history` their moves.
     #[prost(message, optional, tag = "11")]
     pub spare: ::core::option::Option<Spare>,
+    /// The host names whose DNS records point to the owner; empty for an address that moves.
+    #[prost(string, repeated, tag = "12")]
+    pub records: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A floating IP without clients, which rehearses the failover of another.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -361,6 +365,9 @@ pub struct Spare {
     /// One entry for each node that may own the address.
     #[prost(message, repeated, tag = "5")]
     pub rehearsals: ::prost::alloc::vec::Vec<Rehearsal>,
+    /// As in `FloatingIpState`.
+    #[prost(string, repeated, tag = "6")]
+    pub records: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What the moves of a spare have shown about one node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

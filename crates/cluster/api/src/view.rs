@@ -461,6 +461,15 @@ pub fn carrying(count: u32) -> String {
     )
 }
 
+/// Returns the host names of a floating IP that has records, or else its address.
+pub fn address_or_records(address: &str, records: &[String]) -> String {
+    if records.is_empty() {
+        address.to_owned()
+    } else {
+        records.join(", ")
+    }
+}
+
 /// Describes the basis of a prediction: the configured timings, or past moves.
 pub fn prediction_basis(moves: u32) -> String {
     match moves {

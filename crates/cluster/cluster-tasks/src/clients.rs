@@ -10,7 +10,6 @@ use crate::runtime::NodeRuntime;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::marker::PhantomData;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_controller::LeaseStopReason;
@@ -30,7 +29,10 @@ pub trait ClientConnections: Send + Sync {
     /// do not count.
     fn requests_ended<'a>(&'a self, ip: &'a FloatingIpName, keeps: bool) -> BoxFuture<'a, ()>;
     /// Returns the connections of an address whose clients lack data.
-    fn sending(&self, address: IpAddr) -> BoxFuture<'_, Vec<OpenConnection>>;
+    fn sending<'a>(&'a self, ip: &'a FloatingIpSpec) -> BoxFuture<'a, Vec<OpenConnection>>;
+    /// Lets the connections of a name outlive this process's node. They need no handover, because
+    /// their address stays at this host.
+    fn keep_in_place(&self, ip: &FloatingIpName);
     /// Closes the connections of an address that are not kept. Completes when no socket is left.
     fn close<'a>(
         &'a self,

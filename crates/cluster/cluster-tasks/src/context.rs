@@ -15,11 +15,13 @@ use crate::supervise::Supervisor;
 use crate::writers::status::WriterStatus;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
+use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{Incarnation, NodeId, SessionToken};
 
 /// The handles that all tasks of one incarnation share.
@@ -126,5 +128,16 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
     pub fn set_draining(&self, is_draining: bool) {
         self.is_draining.store(is_draining, Ordering::Relaxed);
         self.report_soon.notify_one();
+    }
+}
+
+impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
+    /// Returns the address to which a client without a cached record connects now.
+    pub fn client_address(&self, ip: &FloatingIpSpec) -> Option<IpAddr> {
+        let state = self.raft.state();
+        let own_reading = self.provider_statuses.of::<M>(&ip.name).routing;
+        let reading = own_reading.or_else(|| self.routes.view(&ip.name));
+        let named = || ip.main_address_at(state.spec.as_ref()?.node(reading?.to?)?);
+        named().or_else(|| state.owner_address(ip))
     }
 }

@@ -65,7 +65,7 @@ pub(crate) fn moved_state(observed: StepResult) -> State {
     let owner = owner(3, 5);
     let at = WallTime::default();
     spec.floating_ips[0].provider = ProviderKind::Ovh;
-    spec.floating_ips[0].address = [203, 0, 113, 10].into();
+    spec.floating_ips[0].address = Some([203, 0, 113, 10].into());
 
     let mut operation = moving(OperationKind::Switchover, &[Step::Drain, Step::Observe]);
     operation

@@ -5,6 +5,7 @@
 mod closures;
 mod drains;
 mod lost_owner;
+mod names;
 
 pub use lost_owner::StaleConnections;
 
@@ -19,7 +20,9 @@ use crate::runtime::NodeRuntime;
 use crate::supervise::record_task_progress;
 use crate::timing::timing;
 use drains::Drains;
+use names::{Departures, NameObservations};
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -77,7 +80,8 @@ pub struct StateReconciler<M: NodeRuntime, P: PeerRpc, S: NodeHooks> {
     applied: Arc<State>,
     arrivals: Arrivals,
     drains: Drains,
-    /// The second entrances that refuse clients.
+    departures: Departures,
+    /// The second entrances and the names that refuse clients here.
     closed: BTreeSet<FloatingIpName>,
     /// The closed entrances whose open connections continue.
     draining: BTreeSet<FloatingIpName>,
@@ -103,6 +107,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             applied: Arc::default(),
             arrivals: Arrivals::default(),
             drains: Drains::default(),
+            departures: Departures::default(),
             closed: BTreeSet::new(),
             draining: BTreeSet::new(),
             started_at: M::boot_now(),
@@ -127,7 +132,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             // the quorum's age.
             let until_check = (checked_at + report_interval(&timing(&raft))).since(M::boot_now());
             let needs_check = !self.arrivals.are_completed()
-                || closures::may_change(&self.applied, self.context.me);
+                || closures::may_change(&self.applied, self.context.me)
+                || has_names(&self.applied);
 
             tokio::select! {
                 biased;
@@ -191,8 +197,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     /// completed.
     fn check_observations(&mut self) {
         let state = Arc::clone(&self.applied);
-        let has_changed =
-            self.observe_arrivals(&state) || self.closed_entrances(&state) != self.closed;
+        let has_changed = self.observe_arrivals(&state)
+            || self.observe_departures(&state)
+            || self.closed_entrances(&state) != self.closed;
         let has_completed = self.complete_arrivals(&state);
         if has_completed || has_changed {
             self.reconcile(&state);
@@ -202,12 +209,39 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         }
     }
 
+    /// Returns the time since this node last knew of a quorum.
+    fn quorum_age(&self) -> Duration {
+        let age = self.context.quorum.age::<M>();
+        age.unwrap_or_else(|| M::boot_now().since(self.started_at))
+    }
+
+    /// Follows the names that point elsewhere, and closes the connections that must not stay.
+    /// Returns whether the caches of a name have expired.
+    fn observe_departures(&mut self, state: &State) -> bool {
+        let context = &self.context;
+        let reading = |ip: &FloatingIpName| {
+            let own = context.provider_statuses.of::<M>(ip).routing;
+            own.or_else(|| context.routes.view(ip))
+        };
+        let seen = NameObservations {
+            me: context.me,
+            now: M::boot_now(),
+            arrivals: &self.arrivals,
+            is_cut_off: self.quorum_age() >= timing(&context.raft).detection_time(),
+            reading,
+        };
+
+        let expired = self.departures.update(state, &seen);
+        for ip in &expired {
+            if names::closes_connections(state, ip, (context.me, context.incarnation)) {
+                self.disconnect(ip.clone());
+            }
+        }
+        !expired.is_empty()
+    }
+
     fn closed_entrances(&self, state: &State) -> BTreeSet<FloatingIpName> {
-        let age = self
-            .context
-            .quorum
-            .age::<M>()
-            .unwrap_or_else(|| M::boot_now().since(self.started_at));
+        let age = self.quorum_age();
         let first_serves =
             |second: &FloatingIpName| self.context.signs_of_life.are_fresh(second, M::boot_now());
 
@@ -218,6 +252,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             age,
             first_serves,
         ));
+        closed.extend(self.departures.lost(state, self.context.me));
         closed
     }
 
@@ -229,7 +264,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         {
             tracing::warn!(
                 %ip,
-                "entrance closed: this node is cut off, and the first entrance serves"
+                "entrance closed: this node is cut off, and another one serves the clients"
             );
         }
         for ip in self.closed.difference(closed) {
@@ -265,18 +300,26 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             .into_iter()
             .filter(|ip| self.closed.contains(ip) && !self.draining.contains(ip))
         {
-            let connections = Arc::clone(&traffic.connections);
-            let closing = async move {
-                connections
-                    .close(&ip, LeaseStopReason::Planned, CLOSE_TIMEOUT)
-                    .await;
-            };
-            drop(M::spawn(
-                self.context
-                    .supervisor
-                    .step("the closure of an entrance", closing),
-            ));
+            self.disconnect(ip);
         }
+    }
+
+    fn disconnect(&self, ip: FloatingIpName) {
+        let Some(traffic) = &self.traffic else {
+            return;
+        };
+
+        let connections = Arc::clone(&traffic.connections);
+        let closing = async move {
+            connections
+                .close(&ip, LeaseStopReason::Planned, CLOSE_TIMEOUT)
+                .await;
+        };
+        drop(M::spawn(
+            self.context
+                .supervisor
+                .step("the closure of an entrance", closing),
+        ));
     }
 
     /// Runs one pass: brings the drivers, the data plane, the relay and the ports in line with a
@@ -288,6 +331,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         // rejects a node that has missed a change of owner.
         self.context.quorum.applied(state);
         self.observe_arrivals(state);
+        self.observe_departures(state);
 
         let is_new_spec = before.spec.is_none() || before.spec_changed() != state.spec_changed();
         if is_new_spec && let Some(spec) = &state.spec {
@@ -338,9 +382,12 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         let Some(spec) = &state.spec else { return };
         let context = &self.context;
         let arrivals = &self.arrivals;
+        let departures = &self.departures;
         let is_leaving = |ip: &FloatingIpName| {
+            let is_name = spec.floating_ip(ip).is_some_and(FloatingIpSpec::is_name);
+            let is_cached = is_name && !departures.has_left(ip);
             state.owner(ip).is_some_and(|owner| {
-                owner.node == context.me || arrivals.of(ip) == Arrival::Pending
+                owner.node == context.me || arrivals.of(ip) == Arrival::Pending || is_cached
             })
         };
         let has_withdrawn = self
@@ -351,13 +398,33 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
                 .reconcile(spec, context, |ip| self.hooks.driver_deps(ip));
         }
 
-        if is_new_spec || has_withdrawn || closures_changed {
-            self.outside.configure::<M>(spec, |ip| {
-                spec.is_candidate(ip, context.me)
-                    || context.ip_driver.of(&ip.name).is_some()
-                    || self.closed.contains(&ip.name)
-            });
+        // The target of a name's probe changes with its owner.
+        if is_new_spec || has_withdrawn || closures_changed || has_names(state) {
+            self.outside
+                .configure::<M>(spec, |ip| self.probe_target(state, spec, ip));
         }
+    }
+
+    /// Returns the address at which this node probes a floating IP. There is none if the probe of a
+    /// routed address or of a name would not leave this host, or would be refused on purpose.
+    fn probe_target(
+        &self,
+        state: &State,
+        spec: &ClusterSpec,
+        ip: &FloatingIpSpec,
+    ) -> Option<IpAddr> {
+        let me = self.context.me;
+        let is_pointless = if ip.is_name() {
+            state.owner(&ip.name)?.node == me
+        } else if ip.provider.is_routed() {
+            spec.is_candidate(ip, me)
+                || self.context.ip_driver.of(&ip.name).is_some()
+                || self.closed.contains(&ip.name)
+        } else {
+            // The owner may change at any time, and `owner_changed` tells the probe of that.
+            false
+        };
+        state.owner_address(ip).filter(|_| !is_pointless)
     }
 
     /// Makes the rooms of a failed upstream be looked up again, because other nodes may have moved
@@ -464,8 +531,8 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             }
 
             // The driver binds and releases a non-routed address, and deals with the clients
-            // at those moments.
-            if ip.provider.is_routed() {
+            // at those moments. The connections of a name stay where they are.
+            if ip.is_routed_address() {
                 self.settle_routed_clients(ip, owner);
             }
 
@@ -495,6 +562,10 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             self.hooks.reset_earlier_clients(ip, owner.token);
         }
     }
+}
+
+fn has_names(state: &State) -> bool {
+    state.spec.iter().any(|spec| spec.names().next().is_some())
 }
 
 fn concerns_rooms_only(event: &Event) -> bool {

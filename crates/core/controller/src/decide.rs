@@ -208,6 +208,7 @@ impl EvaluationPass<'_> {
         }
 
         self.note_failed_task(ip);
+        self.note_named_node(ip);
 
         let subject = Subject::Routing(ip.name.clone());
         let Some(view) = self.view_unless_busy(&subject) else {
@@ -218,6 +219,17 @@ impl EvaluationPass<'_> {
         self.wake_at(next.wake);
         if !next.commands.is_empty() {
             self.propose(&subject, next.commands);
+        }
+    }
+
+    fn note_named_node(&mut self, ip: &FloatingIpSpec) {
+        let seen = self.view().filter(|_| ip.is_name());
+        let seen = seen.map(|view| (provider_calls::route(&view, &ip.name), view.now));
+        if let Some((provider_calls::Route::To(node), now)) = seen
+            && let Some(leader_term) = &mut self.controller.leader_term
+        {
+            let history = leader_term.placement.names.entry(ip.name.clone());
+            history.or_default().record(node, now);
         }
     }
 

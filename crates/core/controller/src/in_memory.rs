@@ -10,6 +10,7 @@ use crate::report::{FloatingIpView, NodeReport, ProviderView, RoutingView};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use twinsite_model::spec::NEW_RECORD_TTL;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
     ApplyResult, BootTime, ClusterSpec, Command, Event, FloatingIpName, Format, Incarnation,
@@ -254,6 +255,7 @@ impl ProviderCalls {
             by: node,
             age: Duration::ZERO,
             lifetime: Duration::MAX,
+            ttl: NEW_RECORD_TTL,
         });
         view.call = self.0.get(&node).copied();
         view.provider = Some(ProviderView::Able);

@@ -5,6 +5,7 @@ mod crash_loop;
 pub(crate) mod difference;
 pub(crate) mod journal;
 pub(crate) mod manual_moves;
+pub(crate) mod names;
 pub(crate) mod next;
 pub(crate) mod owner_state;
 pub(crate) mod placement;

@@ -261,6 +261,8 @@ pub struct RoutingView {
     pub age: Duration,
     /// Age up to which announcements may follow this view. The next query is due long before.
     pub lifetime: Duration,
+    /// For a name: the longest TTL of its records.
+    pub ttl: Duration,
 }
 
 impl RoutingView {

@@ -985,6 +985,11 @@ pub struct Snapshot {
     /// Since format 18. The writers, in the order of their routes' names.
     #[prost(message, repeated, tag = "41")]
     pub writers: ::prost::alloc::vec::Vec<SnapshotWriter>,
+    /// Since format 19. The last public addresses that have left the specification, the oldest first.
+    #[prost(string, repeated, tag = "42")]
+    pub former_public_addresses: ::prost::alloc::vec::Vec<
+        ::prost::alloc::string::String,
+    >,
 }
 /// The one server of a route with `primary_only`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -704,6 +704,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
                 .map(|node| (*node, "gone-1".parse().unwrap()))
                 .collect(),
             retired_nodes,
+            former_public_addresses: Vec::new(),
             verdicts: verdicts.into(),
             drains: drains.into(),
             floating_ips: floating_ips.into(),

@@ -168,11 +168,21 @@ pub enum DisabledRule {
     FailoverWaitsForRehearsal,
     /// Controller: an owner that only the leader does not reach is replaced.
     OwnerBehindBridgeReplaced,
+    /// Names: the records change as soon as the owner's lease has ended.
+    NameMovesAtOnce,
+    /// Names: a record is deleted, and then created with the new address.
+    RecordDeletedFirst,
+    /// Names: a record with an address of no node is replaced too.
+    ForeignRecordReplaced,
+    /// Names: a former owner counts as unused as soon as the records have changed.
+    CachesIgnored,
+    /// Names: an isolated owner keeps its clients after the others have replaced it.
+    ReplacedOwnerKeepsClients,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 78] = [
+    pub const ALL: [Self; 83] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -251,6 +261,11 @@ impl DisabledRule {
         Self::LeaderWithoutQuorumSpeaks,
         Self::FailoverWaitsForRehearsal,
         Self::OwnerBehindBridgeReplaced,
+        Self::NameMovesAtOnce,
+        Self::RecordDeletedFirst,
+        Self::ForeignRecordReplaced,
+        Self::CachesIgnored,
+        Self::ReplacedOwnerKeepsClients,
     ];
 
     /// Number of lease rules at the start of [`Self::ALL`]. The tests of the controller cover them.

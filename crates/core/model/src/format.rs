@@ -59,8 +59,8 @@ impl Format {
     /// writers of TCP routes, `all_sites`, `client_ips`, the probe timings of one upstream, and
     /// upstreams at a witness site. The records of a TCP upstream follow its address.
     pub const ROUTE_OUTAGES: Self = Self(18);
-    /// Adds the result of the last move of each address to each node, spare addresses,
-    /// `media_nodes`, the text that a probe expects, and connect timeouts above a minute.
+    /// Adds the result of the last move of each address to each node, spare addresses, failover by
+    /// DNS, `media_nodes`, the text that a probe expects, and connect timeouts above a minute.
     pub const MOVE_RESULTS: Self = Self(19);
     /// The newest format that this program reads and writes.
     pub const NEWEST: Self = Self::MOVE_RESULTS;

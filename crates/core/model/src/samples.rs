@@ -233,13 +233,13 @@ pub(crate) fn spec_with_routed() -> ClusterSpec {
     }
 
     let ip = &mut spec.floating_ips[0];
-    ip.address = "203.0.113.9".parse().unwrap();
+    ip.address = "203.0.113.9".parse().ok();
     ip.block = Some("203.0.113.8/29".parse().unwrap());
     ip.provider = ProviderKind::HetznerRobot;
     ip.interface = Some(InterfaceName::new("lo").unwrap());
     ip.on_quorum_unknown = Some(OnQuorumUnknown::Drain);
     spec.floating_ips[1].provider = ProviderKind::Exec;
-    spec.floating_ips[1].address = "2001:db8::9".parse().unwrap();
+    spec.floating_ips[1].address = "2001:db8::9".parse().ok();
     spec
 }
 
@@ -247,7 +247,7 @@ pub(crate) fn spec_with_routed() -> ClusterSpec {
 fn spec_with_gateway() -> ClusterSpec {
     let mut spec = spec();
     let ip = &mut spec.floating_ips[0];
-    ip.address = "203.0.113.9".parse().unwrap();
+    ip.address = "203.0.113.9".parse().ok();
     ip.provider = ProviderKind::Netlink;
     ip.interface = Some(InterfaceName::new("eth1").unwrap());
     ip.gateway = Some("203.0.113.14".parse().unwrap());

@@ -15,6 +15,7 @@ mod floating_ip;
 pub mod fuzz;
 mod health;
 pub mod media;
+mod names;
 mod parse;
 mod policy;
 mod proxy;
@@ -40,6 +41,7 @@ pub use dynamic::{DYNAMIC_ADDRESSES_MAX, ResolvedAddresses};
 pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
 pub use health::{HealthSpec, PROBES_PER_SECOND_MAX, ProbeKind, ProbeOverrides, ProbeSettings};
 pub use media::{MediaPlan, MediaSpec};
+pub use names::NEW_RECORD_TTL;
 pub use parse::{
     SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, stored_from_json, stored_from_toml,
     successor_from_json, successor_from_toml, to_toml,
@@ -231,7 +233,15 @@ impl ClusterSpec {
         let has_new_key =
             |it: &UpstreamSpec| !it.media_nodes.is_empty() || it.health.contains.is_some();
 
-        self.floating_ips.iter().any(FloatingIpSpec::is_spare)
+        let dns_service = self.acme.as_ref().and_then(|acme| acme.dns);
+        let is_new_ip = |ip: &FloatingIpSpec| {
+            ip.is_spare() || ip.is_name() || ip.address.is_none() || ip.provider.is_only_dns()
+        };
+        let is_new_node = |node: &NodeSpec| node.required_format() == Format::MOVE_RESULTS;
+
+        self.floating_ips.iter().any(is_new_ip)
+            || self.nodes.iter().any(is_new_node)
+            || dns_service.is_some_and(DnsProviderKind::is_of_format_19)
             || self.upstreams.iter().any(has_new_key)
             || connect_timeouts.any(|timeout| timeout.0.as_millis() > 60_000)
     }

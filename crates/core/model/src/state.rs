@@ -108,6 +108,9 @@ pub struct State {
     pub retired_nodes: BTreeSet<NodeId>,
     /// The names of removed nodes, which the history of moves may still mention.
     pub retired_names: BTreeMap<NodeId, NodeName>,
+    /// The last `public_addresses` that have left the specification, the oldest first. A DNS record
+    /// may still have one, for example after a recovery, and must not count as foreign then.
+    pub former_public_addresses: Vec<IpAddr>,
     /// The agreed health of each upstream.
     pub verdicts: SharedMap<UpstreamName, VerdictRecord>,
     /// Upstreams that an operator is draining.
@@ -321,6 +324,7 @@ impl Default for State {
             nodes: BTreeMap::new(),
             retired_nodes: BTreeSet::new(),
             retired_names: BTreeMap::new(),
+            former_public_addresses: Vec::new(),
             verdicts: SharedMap::new(),
             drains: SharedMap::new(),
             writers: SharedMap::new(),
@@ -433,12 +437,21 @@ impl State {
         let spec = self.spec.as_ref()?;
         let site = spec.site(site)?;
         let is_here = |ip: &&FloatingIpSpec| self.owner_site(&ip.name) == Some(&site.name);
+        let mut owned = spec.first_entrances().filter(is_here);
         if site.announce == AnnounceMode::Floating
-            && let Some(owned) = spec.first_entrances().find(is_here)
+            && let Some(address) = owned.find_map(|ip| ip.address)
         {
-            return Some(owned.address);
+            return Some(address);
         }
         site.announced_ip
+    }
+
+    /// Returns the address at which clients reach the owner. A name has none without an owner.
+    pub fn owner_address(&self, ip: &FloatingIpSpec) -> Option<IpAddr> {
+        ip.address.or_else(|| {
+            let owner = self.spec.as_ref()?.node(self.owner(&ip.name)?.node)?;
+            ip.main_address_at(owner)
+        })
     }
 
     pub fn owner_site(&self, ip: &FloatingIpName) -> Option<&SiteName> {

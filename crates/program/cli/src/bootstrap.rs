@@ -19,6 +19,7 @@
 mod authority;
 mod comments;
 mod copies;
+mod dns_account;
 mod draft;
 mod error;
 mod exclusions;
@@ -35,7 +36,8 @@ mod tests;
 
 pub(crate) use crate::files::write_atomically;
 pub(crate) use copies::keep_copy;
-pub(crate) use draft::{FloatingIpDraft, SiteValues, SpecDraft};
+pub(crate) use dns_account::DnsAccount;
+pub(crate) use draft::{FloatingIpDraft, NameDraft, SiteValues, SpecDraft};
 pub(crate) use error::ClusterFolderError;
 pub(crate) use error::InvitationError;
 pub(crate) use extras::{REDIS_CONFIG, redis_servers};

@@ -4,7 +4,7 @@
 mod providers;
 mod sizes;
 
-pub use crate::config::providers::ProvidersConfig;
+pub use crate::config::providers::{ProvidersConfig, name_server};
 
 use crate::exclusions_file;
 use crate::known_spec::KnownSpec;
@@ -253,8 +253,7 @@ impl NodeConfig {
 
     /// Returns the interface on which this host permanently configures a routed address, if any.
     pub fn permanent_interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
-        ip.provider
-            .is_routed()
+        ip.is_routed_address()
             .then(|| self.named_interface(ip))
             .flatten()
     }

@@ -10,6 +10,7 @@ use std::fmt::{self, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use twinsite_model::ClusterSpec;
+use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::spec::{NodeSpec, UpstreamSpec};
 
 /// The table of the rules, in the family `inet`.
@@ -91,7 +92,11 @@ impl HostRules {
         let upstreams = spec.upstreams.iter().filter(|it| runs_on_host(it, node));
         restricted.extend(upstreams.filter_map(upstream_restriction));
 
-        let own = node.http.iter().chain(&node.https).copied();
+        let of_names = spec.names().flat_map(|ip| &ip.ports).flat_map(|port| {
+            let addresses = node.public_addresses.iter();
+            addresses.map(|address| SocketAddr::new(*address, *port))
+        });
+        let own = node.http.iter().chain(&node.https).copied().chain(of_names);
         Self::new(spec, node.name.as_str(), restricted, own)
     }
 
@@ -108,10 +113,10 @@ impl HostRules {
         restricted: Vec<RestrictedPort>,
         own: impl Iterator<Item = SocketAddr>,
     ) -> Self {
-        let floating = spec.floating_ips.iter().flat_map(|ip| {
-            let ports = ip.ports.iter();
-            ports.map(|port| SocketAddr::new(ip.address, *port))
-        });
+        let floating = spec
+            .floating_ips
+            .iter()
+            .flat_map(FloatingIpSpec::socket_addresses);
         let exceptions: BTreeSet<_> = floating
             .chain(own)
             .filter(|address| restricted.iter().any(|it| it.port == address.port()))
@@ -278,7 +283,7 @@ mod tests {
         assert_eq!(label(&spec, "10.1.0.1:7102".parse().ok()), before);
 
         let changes: [fn(&mut ClusterSpec); 3] = [
-            |spec| spec.floating_ips[0].address = [203, 0, 113, 99].into(),
+            |spec| spec.floating_ips[0].address = Some([203, 0, 113, 99].into()),
             |spec| spec.upstreams[0].address += "80",
             |spec| drop(spec.nodes.pop()),
         ];

@@ -438,6 +438,9 @@ pub struct ReportedRouting {
     /// Age up to which announcements may follow this routing, in nanoseconds; 0 if the sender reports only current ones.
     #[prost(uint64, tag = "6")]
     pub lifetime_ns: u64,
+    /// For a name: the longest TTL of its records, in seconds.
+    #[prost(uint32, tag = "7")]
+    pub ttl_s: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedAnnouncement {

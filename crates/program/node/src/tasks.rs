@@ -43,9 +43,10 @@ mod traffic;
 mod urgent;
 
 pub use address::floating_ip_deps::may_hold;
+pub use address::listening::{local_addresses, local_ports};
 pub use address::preflight::taken_ports;
 pub use address::provider_clients::{ProviderClients, ProviderSetupError};
-pub use address::providers::destination;
+pub use address::providers::Destination;
 pub use address::relay::relayed_addresses;
 pub use api::convert::{explanation, plan};
 pub use api::health::reported_health;

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `target` | the address, protocol and TLS settings of an upstream |
 //! | `dns_cache` | the DNS cache of the process, which looks names up in the background |
+//! | [`name_servers`] | queries to the name servers of a zone, past every cache |
 //! | `trust` | verification of upstream certificates |
 //! | `pem` | error messages for certificate and key files that do not reveal their content |
 //! | `discovery` | detects whether an h2c upstream really supports HTTP/2 |
@@ -22,6 +23,7 @@ mod discovery;
 mod dns_cache;
 mod half_open;
 pub mod http_server;
+pub mod name_servers;
 mod pem;
 mod proxy_header;
 mod request;

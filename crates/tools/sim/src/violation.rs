@@ -74,6 +74,13 @@ pub enum Rule {
     SecondEntranceDoesNoHarm,
     /// Clients get the same service with a spare address as without.
     SpareChangesNothing,
+    /// A name never loses its last record of a node, and no foreign record changes.
+    RecordsStay,
+    /// A former owner of a name counts as in use, and its loss as an outage, until the TTL has passed.
+    CachesCount,
+    /// An owner of a name without a quorum refuses its clients once they can reach another owner,
+    /// and never before.
+    ReplacedOwnerCloses,
     /// A node whose certificate is withdrawn gets no later entry.
     WithdrawnLearnsNothing,
     /// No assertion fails.

@@ -7,37 +7,21 @@
 
 use crate::cluster::TxtRecord;
 use futures_util::future::join_all;
-use simple_dns::rdata::RData;
-use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
+use simple_dns::TYPE;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::{sleep, timeout};
+use twinsite_connector::name_servers::{
+    DNS_PORT, DnsResponse, host_resolvers, possible_zones, query, zone_servers,
+};
 
-const DNS_PORT: u16 = 53;
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of queries without a response after which a server counts as unreachable.
-const QUERIES_MAX: usize = 2;
+/// Time without a response after which a server counts as unreachable.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// First and longest interval between two queries for a missing record.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)];
-/// Maximum number of name servers that are asked for one zone.
-const SERVERS_MAX: usize = 13;
 /// Maximum number of aliases that are followed in a row.
 const ALIASES_MAX: usize = 4;
-/// Maximum size of a response without extensions, in bytes (RFC 1035 section 4.2.1).
-const RESPONSE_BYTES_MAX: usize = 512;
-
-/// The relevant parts of a response.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct DnsResponse {
-    /// The name's TXT values, or the host names of its name servers.
-    values: Vec<String>,
-    /// Whether the server is responsible for the name, and has listed all its values.
-    is_complete: bool,
-    /// The target of the name's CNAME record.
-    alias: Option<String>,
-}
 
 /// Finds and asks the name servers of zones. It serves one order, so it keeps its results without a
 /// time limit.
@@ -53,14 +37,7 @@ pub(crate) struct NameServers {
 impl NameServers {
     /// Uses the resolvers in `/etc/resolv.conf`.
     pub(crate) async fn of_this_host() -> Self {
-        Self::new(
-            resolvers(
-                &tokio::fs::read_to_string("/etc/resolv.conf")
-                    .await
-                    .unwrap_or_default(),
-            ),
-            DNS_PORT,
-        )
+        Self::new(host_resolvers().await, DNS_PORT)
     }
 
     fn new(resolvers: Vec<SocketAddr>, port: u16) -> Self {
@@ -140,13 +117,9 @@ impl NameServers {
 
     /// Returns the name servers of the innermost zone that contains a name.
     async fn servers_of(&mut self, name: &str) -> Vec<SocketAddr> {
-        let parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]);
-        for domain in std::iter::once(name)
-            .chain(parents)
-            .filter(|domain| domain.contains('.'))
-        {
+        for domain in possible_zones(name) {
             if !self.zones.contains_key(domain) {
-                let servers = self.look_up_zone(domain).await;
+                let servers = zone_servers(&self.resolvers, domain, self.port, QUERY_TIMEOUT).await;
                 self.zones.insert(domain.to_owned(), servers);
             }
             if !self.zones[domain].is_empty() {
@@ -154,28 +127,6 @@ impl NameServers {
             }
         }
         Vec::new()
-    }
-
-    async fn look_up_zone(&mut self, domain: &str) -> Vec<SocketAddr> {
-        let responses = self
-            .query_all(&self.resolvers.clone(), domain, TYPE::NS)
-            .await;
-        let hosts = responses
-            .into_iter()
-            .map(|(_, response)| response.values)
-            .find(|hosts| !hosts.is_empty());
-        let lookups = hosts
-            .into_iter()
-            .flatten()
-            .take(SERVERS_MAX)
-            .map(|host| lookup_host((host, self.port)));
-
-        join_all(lookups)
-            .await
-            .into_iter()
-            .flatten()
-            .flatten()
-            .collect()
     }
 
     /// Asks all reachable servers in parallel, and returns their responses in the same order.
@@ -189,8 +140,10 @@ impl NameServers {
             .iter()
             .copied()
             .filter(|server| !self.unreachable.contains(server));
-        let results =
-            join_all(reachable.map(async |server| (server, query(server, name, kind).await))).await;
+        let results = join_all(
+            reachable.map(async |server| (server, query(server, name, kind, QUERY_TIMEOUT).await)),
+        )
+        .await;
         self.unreachable.extend(
             results
                 .iter()
@@ -203,81 +156,6 @@ impl NameServers {
             .filter_map(|(server, result)| Some((server, result?)))
             .collect()
     }
-}
-
-/// Reads the resolvers from the text of `resolv.conf`.
-fn resolvers(text: &str) -> Vec<SocketAddr> {
-    let words = text
-        .lines()
-        .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
-    words
-        .filter_map(|word| Some(SocketAddr::new(word.parse().ok()?, DNS_PORT)))
-        .collect()
-}
-
-/// Asks one server; `None` if it does not respond.
-async fn query(server: SocketAddr, name: &str, kind: TYPE) -> Option<DnsResponse> {
-    let mut request = Packet::new_query(fastrand::u16(..));
-    // Only the search for a zone's name servers goes to a resolver, whose cache would hide a new
-    // TXT record.
-    if kind == TYPE::NS {
-        request.set_flags(PacketFlag::RECURSION_DESIRED);
-    }
-    request.questions.push(Question::new(
-        Name::new_unchecked(name),
-        kind.into(),
-        CLASS::IN.into(),
-        false,
-    ));
-
-    let id = request.id();
-    let request = request.build_bytes_vec().ok()?;
-    let any: IpAddr = if server.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
-    let socket = UdpSocket::bind((any, 0)).await.ok()?;
-    socket.connect(server).await.ok()?;
-
-    let mut buffer = [0; RESPONSE_BYTES_MAX];
-    for _ in 0..QUERIES_MAX {
-        socket.send(&request).await.ok()?;
-        if let Ok(received) = timeout(QUERY_TIMEOUT, socket.recv(&mut buffer)).await {
-            return Some(parse(&buffer[..received.ok()?], id, name).unwrap_or_default());
-        }
-    }
-
-    None
-}
-
-fn parse(bytes: &[u8], id: u16, name: &str) -> Option<DnsResponse> {
-    let packet = Packet::parse(bytes)
-        .ok()
-        .filter(|packet| packet.id() == id)?;
-    let is_complete = packet.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
-        && !packet.has_flags(PacketFlag::TRUNCATION)
-        && matches!(packet.rcode(), RCODE::NoError | RCODE::NameError);
-    let mut values = Vec::new();
-    let mut alias = None;
-    for answer in packet
-        .answers
-        .into_iter()
-        .filter(|it| it.name.to_string().eq_ignore_ascii_case(name))
-    {
-        match answer.rdata {
-            RData::TXT(text) => values.extend(String::try_from(text).ok()),
-            RData::NS(server) => values.push(server.0.to_string()),
-            RData::CNAME(target) => alias = Some(target.0.to_string()),
-            _ => {}
-        }
-    }
-
-    Some(DnsResponse {
-        values,
-        is_complete,
-        alias,
-    })
 }
 
 #[cfg(test)]

@@ -401,7 +401,7 @@ impl Attempt<'_> {
             {
                 let cluster = self.cluster.state();
                 let ips = cluster.spec.iter().flat_map(|spec| spec.service_ips());
-                let addresses: Vec<_> = ips.map(|ip| ip.address).collect();
+                let addresses: Vec<_> = ips.filter_map(|ip| cluster.owner_address(ip)).collect();
                 return Some(failed_validation(
                     &state.identifier().to_string(),
                     kind,

@@ -111,7 +111,7 @@ impl Fixture {
         let authority = lab.directory().join("ca.pem");
         let clients = Clients::new(
             &router,
-            SocketAddr::new(address, HTTPS_PORT),
+            SocketAddr::new(address.unwrap(), HTTPS_PORT),
             &authority,
             records,
         );
@@ -121,7 +121,7 @@ impl Fixture {
             _logs: logs,
             clients,
             _upstreams: upstreams,
-            senders: watch_senders(&router, address, hardware),
+            senders: watch_senders(&router, address.unwrap(), hardware),
             provider,
             lab,
         };
@@ -275,12 +275,12 @@ fn use_provider(
     hardware: BTreeMap<&'static str, String>,
 ) -> ExecProvider {
     let ip = &mut spec.floating_ips[0];
-    let (address, family) = if ip.address.is_ipv4() {
+    let (address, family) = if ip.address.unwrap().is_ipv4() {
         ("10.88.0.99", "ip")
     } else {
         ("fd88::99", "ip6")
     };
-    ip.address = address.parse().unwrap();
+    ip.address = address.parse().ok();
     ip.provider = ProviderKind::Exec;
     ip.interface = Some("lo".to_owned().try_into().unwrap());
     for node in spec.nodes.iter_mut().filter(|node| node.kind.may_own()) {

@@ -26,7 +26,7 @@ fn add_entrance(spec: &mut ClusterSpec) {
     spec.floating_ips.push(FloatingIpSpec {
         name: "second".parse().unwrap(),
         joins: Some(first.name.clone()),
-        address: SECOND_ENTRANCE.parse().unwrap(),
+        address: SECOND_ENTRANCE.parse().ok(),
         provider: ProviderKind::Fixed,
         node: Some("sbg-1".parse().unwrap()),
         interface: None,

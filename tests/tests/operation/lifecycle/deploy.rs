@@ -33,7 +33,7 @@ pub(super) fn bare_hosts() -> Option<Field> {
     Some(field)
 }
 
-fn start_instance(field: &mut Field, port: &str) {
+pub(super) fn start_instance(field: &mut Field, port: &str) {
     let options = format!("--listen {DESK}:{port} --name web-{port} --announced-file none");
     field.start(port, &format!("twinsite meeting-instance {options}"));
 }

@@ -43,9 +43,11 @@ fn host(address: &str) -> Host {
     let mut serving = None;
     let provider = RoutedAddress::start(
         &"public".parse().unwrap(),
-        ip,
+        Entrance::Shared {
+            address: ip,
+            interface: None,
+        },
         &[port],
-        None,
         |right| {
             serving = Some(right.clone());
             Arc::new(TokenResponder(right))

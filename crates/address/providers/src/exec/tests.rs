@@ -25,6 +25,12 @@ pub(super) fn provider_call(to: u64) -> ProviderCall {
 
 /// Creates a shell script from these lines.
 fn script(lines: &str, timeout: Duration) -> (TempDir, Arc<dyn RoutedApi>) {
+    let (folder, exec) = script_client(lines, timeout);
+    let api = exec.route(destination("203.0.113.60", &["left", "right"]));
+    (folder, api)
+}
+
+fn script_client(lines: &str, timeout: Duration) -> (TempDir, ExecClient) {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("program");
 
@@ -44,8 +50,7 @@ fn script(lines: &str, timeout: Duration) -> (TempDir, Arc<dyn RoutedApi>) {
         arguments,
         timeout,
     });
-    let api = exec.route(destination("203.0.113.60", &["left", "right"]));
-    (folder, api)
+    (folder, exec)
 }
 
 fn saved_request(folder: &TempDir, name: &str) -> serde_json::Value {
@@ -278,4 +283,38 @@ async fn an_accepted_move_is_busy_until_it_takes_effect() {
             })
         );
     }
+}
+
+#[tokio::test]
+async fn a_dns_program_gets_all_values_of_a_name_and_never_has_to_read() {
+    use crate::dns::tests::*;
+
+    let zone = format!("wiki 90 A {LEFT_ADDRESS}\nwiki 90 A {FOREIGN_ADDRESS}");
+    let Some(server) = ZoneServer::start(Software::Bind, &zone).await else {
+        return;
+    };
+    let (folder, client) = script_client("cat > request; test ! -e broken", SOON);
+    let program = crate::DnsClient(Arc::new(records::DnsProgram {
+        client,
+        name_servers: server.name_servers(),
+    }));
+    let route = route_with(&program, targets(&[NAME]), server.name_servers());
+
+    assert_eq!(target_of(&route).await, Some(LEFT));
+    assert!(!folder.path().join("request").exists());
+    assert_lines(&route.preflight_check().await.unwrap(), &[]);
+    assert_eq!(saved_request(&folder, "request")["action"], "check");
+
+    move_to(&route, RIGHT).await.unwrap();
+    let mut request = saved_request(&folder, "request");
+    assert!(request["within_ms"].take().as_u64() > Some(0));
+    let expected = serde_json::json!({
+        "version": 1, "action": "set", "name": NAME, "type": "A",
+        "values": [RIGHT_ADDRESS, FOREIGN_ADDRESS], "ttl": 90, "within_ms": null,
+    });
+    assert_eq!(request, expected);
+
+    // A program that fails may have made its change.
+    std::fs::write(folder.path().join("broken"), "").unwrap();
+    assert!(move_to(&route, RIGHT).await.unwrap_err().retryable());
 }

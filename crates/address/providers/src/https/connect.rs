@@ -97,14 +97,14 @@ impl FromStr for ProviderEndpoint {
 }
 
 /// A stream that rejects writes after a deadline, and records whether a write was attempted.
-pub(super) struct DeadlineStream<S> {
+pub(crate) struct DeadlineStream<S> {
     stream: S,
     until: Option<BootTime>,
     is_sent: Arc<AtomicBool>,
 }
 
 impl<S> DeadlineStream<S> {
-    pub(super) const fn new(stream: S, until: Option<BootTime>, is_sent: Arc<AtomicBool>) -> Self {
+    pub(crate) const fn new(stream: S, until: Option<BootTime>, is_sent: Arc<AtomicBool>) -> Self {
         Self {
             stream,
             until,

@@ -5,7 +5,7 @@
 //! rejects them.
 
 use super::api_types::{AccessToken, ErrorBody};
-use super::credential::{Credential, findings};
+use super::credential::{Credential, NeededRight, findings};
 use super::signature::{ServerClockOffset, sign};
 use crate::budget::{Budget, Priority, RequestBudgets, wall_now};
 use crate::https::{
@@ -328,12 +328,26 @@ impl Client {
         priority: Priority,
         until: BootTime,
     ) -> Result<(T, String), CallError> {
+        let (response, query) = self
+            .send_once(&Method::POST, path, body, priority, until)
+            .await?;
+        parse_body(&response, query)
+    }
+
+    /// Like [`Self::change`], for any method. It does not parse the response.
+    pub(super) async fn send_once(
+        &self,
+        method: &Method,
+        path: &str,
+        body: String,
+        priority: Priority,
+        until: BootTime,
+    ) -> Result<(HttpResponse, String), CallError> {
         let timeout = until.since(boot_now());
         let called = self
-            .call(&Method::POST, path, body, priority, timeout, Some(until))
+            .call(method, path, body, priority, timeout, Some(until))
             .await;
 
-        let called = called.and_then(|(response, query)| parse_body(&response, query));
         if let Err(error) = &called {
             tracing::warn!(path, %error, "OVH API call failed");
             self.drop_stale_login(error);
@@ -395,7 +409,7 @@ impl Client {
 
     /// Returns findings about the consumer key's permissions and expiry; `None` if the budget
     /// allows no check.
-    pub(super) async fn check_credential(&self, moves: &str) -> Option<Vec<String>> {
+    pub(super) async fn check_credential(&self, needed: &[NeededRight<'_>]) -> Option<Vec<String>> {
         if matches!(self.login, OvhLogin::ServiceAccount { .. }) {
             return Some(Vec::new()); // it never expires, and its permissions show only in use
         }
@@ -404,7 +418,7 @@ impl Client {
             .check::<Credential>("/auth/currentCredential", Priority::Awaited)
             .await
         {
-            Ok(credential) => Some(findings(&credential, moves, self.now())),
+            Ok(credential) => Some(findings(&credential, needed, self.now())),
             Err(error) if error.is_deferred() => None,
             // Not every key may read its own details. Other checks reveal its permissions.
             Err(error) => {

@@ -27,9 +27,22 @@ struct Rule {
     path: String,
 }
 
+/// A call that the key must be allowed to make.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NeededRight<'a> {
+    pub(super) method: &'a str,
+    pub(super) path: &'a str,
+    /// The path of a rule that would allow it.
+    pub(super) rule: &'a str,
+}
+
 /// Returns a message for each problem that keeps the key from moving an address, now or soon. `now`
 /// is in seconds since 1970. An expiry time that cannot be parsed is not reported.
-pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<String> {
+pub(super) fn findings(
+    credential: &Credential,
+    needed: &[NeededRight<'_>],
+    now: u64,
+) -> Vec<String> {
     let mut findings = Vec::new();
     if let Some(status) = credential
         .status
@@ -57,18 +70,19 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
         }
     }
 
-    // A rule may spell the slash before the prefix length in either way.
-    let plain = moves.replace("%2F", "/");
-    let allows_move = |rule: &Rule| {
-        rule.method == "POST" && (fits(&rule.path, moves) || fits(&rule.path, &plain))
-    };
+    for NeededRight { method, path, rule } in needed {
+        // A rule may spell the slash before the prefix length in either way.
+        let plain = path.replace("%2F", "/");
+        let allows =
+            |it: &Rule| it.method == *method && (fits(&it.path, path) || fits(&it.path, &plain));
 
-    // The list is also empty if the response omits it, so an empty list proves no missing
-    // permission.
-    if !credential.rules.is_empty() && !credential.rules.iter().any(allows_move) {
-        findings.push(format!(
-            "the OVH consumer key may not POST {plain}: create one that may POST /ip/*/move"
-        ));
+        // The list is also empty if the response omits it, so an empty list proves no missing
+        // permission.
+        if !credential.rules.is_empty() && !credential.rules.iter().any(allows) {
+            findings.push(format!(
+                "the OVH consumer key may not {method} {plain}: create one that may {method} {rule}"
+            ));
+        }
     }
 
     findings
@@ -171,7 +185,12 @@ mod tests {
     fn an_expiring_or_unauthorised_key_is_reported() {
         let check = |json: serde_json::Value| {
             let credential = serde_json::from_value(json).unwrap();
-            findings(&credential, "/ip/198.51.100.7%2F32/move", 86_400)
+            let right = NeededRight {
+                method: "POST",
+                path: "/ip/198.51.100.7%2F32/move",
+                rule: "/ip/*/move",
+            };
+            findings(&credential, &[right], 86_400)
         };
         let rules = serde_json::json!([
             { "method": "GET", "path": "/ip/*" },

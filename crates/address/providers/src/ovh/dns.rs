@@ -46,7 +46,19 @@ struct Zones {
     edited: BTreeSet<String>,
 }
 
-fn zone_path(zone: &str, rest: &str) -> String {
+/// Whether an error concerns only the domain in the request, so that another one may be the zone.
+pub(super) fn is_other_zone(error: &CallError) -> bool {
+    let is_forbidden = matches!(
+        error,
+        CallError::Status {
+            status: StatusCode::FORBIDDEN,
+            ..
+        }
+    );
+    error.is_not_found() || (is_forbidden && !INVALID_CREDENTIALS.contains(&error.code()))
+}
+
+pub(super) fn zone_path(zone: &str, rest: &str) -> String {
     format!("/domain/zone/{}/{rest}", segment(zone))
 }
 
@@ -185,14 +197,7 @@ impl OvhClient {
 
                 // With valid credentials, a denial concerns only this domain, so the search
                 // continues.
-                Err(
-                    error @ CallError::Status {
-                        status: StatusCode::FORBIDDEN,
-                        ..
-                    },
-                ) if !INVALID_CREDENTIALS.contains(&error.code()) => {
-                    denial = Some(error);
-                }
+                Err(error) if is_other_zone(&error) => denial = Some(error),
                 Err(error) => return Err(failed(name, &error)),
             }
             zones.absent.insert(zone.to_owned());

@@ -278,7 +278,8 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
         let entry = state.floating_ips.get(&ip.name);
         v1::FloatingIpState {
             name: ip.name.to_string(),
-            address: ip.address.to_string(),
+            address: address_text(state, ip),
+            records: ip.record_names().collect(),
             revision: state
                 .revision_of(&StateObject::FloatingIp(ip.name.clone()))
                 .0,
@@ -309,6 +310,15 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
     spec.service_ips().map(floating_ip).collect()
 }
 
+/// Returns an empty text for a name without an owner.
+fn address_text(state: &State, ip: &spec::FloatingIpSpec) -> String {
+    let address = state.owner_address(ip);
+    address
+        .as_ref()
+        .map(ToString::to_string)
+        .unwrap_or_default()
+}
+
 fn spare_to_pb(state: &State, spec: &ClusterSpec, spare: &spec::FloatingIpSpec) -> v1::Spare {
     let rehearsal = |node: &NodeSpec| {
         let result = state.move_result(&spare.name, node.id);
@@ -326,7 +336,8 @@ fn spare_to_pb(state: &State, spec: &ClusterSpec, spare: &spec::FloatingIpSpec) 
 
     v1::Spare {
         name: spare.name.to_string(),
-        address: spare.address.to_string(),
+        address: address_text(state, spare),
+        records: spare.record_names().collect(),
         owner: state
             .owner(&spare.name)
             .map(|owner| owner_to_pb(Some(state), owner)),

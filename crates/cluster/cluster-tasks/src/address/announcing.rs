@@ -208,9 +208,9 @@ fn may_be_withdrawn(
     quorum_age: Duration,
 ) -> bool {
     let is_quorum_overdue = quorum_age > spec.timing().lease / 2;
-    let rests_on_probe = spec
-        .first_entrances()
-        .any(|ip| ip.address == address && !ip.provider.is_routed() && held(&ip.name).is_none());
+    let rests_on_probe = spec.first_entrances().any(|ip| {
+        ip.address == Some(address) && !ip.provider.is_routed() && held(&ip.name).is_none()
+    });
     is_quorum_overdue && rests_on_probe
 }
 
@@ -238,12 +238,11 @@ fn desired_announcement(
 ) -> Option<Announcement> {
     let spec = state.spec.as_ref()?;
     let site = spec.site(&spec.node(observations.me)?.site)?;
-    let observed = spec.first_entrances().map(|ip| {
-        let seen = observed_location(state, spec, &site.name, ip, observations);
-        FloatingIpObservation {
-            address: ip.address,
-            seen,
-        }
+    let observed = spec.first_entrances().filter_map(|ip| {
+        Some(FloatingIpObservation {
+            address: ip.address?,
+            seen: observed_location(state, spec, &site.name, ip, observations),
+        })
     });
 
     let address = decide(

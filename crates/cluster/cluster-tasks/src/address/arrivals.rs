@@ -133,6 +133,7 @@ mod tests {
             by: NodeId(1),
             age,
             lifetime: age,
+            ttl: Duration::ZERO,
         }
     }
 

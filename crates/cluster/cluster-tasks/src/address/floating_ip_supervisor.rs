@@ -8,7 +8,7 @@ use crate::context::NodeContext;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -34,13 +34,10 @@ fn served_ports(ip: &FloatingIpSpec) -> ServedPorts {
     let to_be_free = if ip.provider.is_routed() {
         Vec::new()
     } else {
-        ip.ports
-            .iter()
-            .map(|port| SocketAddr::new(ip.address, *port))
-            .collect()
+        ip.socket_addresses().collect()
     };
     ServedPorts {
-        ports: ip.ports.clone(),
+        ports: ip.listening_ports().to_vec(),
         to_be_free,
     }
 }
@@ -49,7 +46,7 @@ fn served_ports(ip: &FloatingIpSpec) -> ServedPorts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct AddressBinding {
     provider: ProviderKind,
-    address: IpAddr,
+    address: Option<IpAddr>,
     interface: Option<InterfaceName>,
 }
 
@@ -322,7 +319,7 @@ mod tests {
         assert!(changed(
             |ip| ip.interface = Some(InterfaceName::new("eth7").unwrap())
         ));
-        assert!(changed(|ip| ip.address = "203.0.113.11".parse().unwrap()));
+        assert!(changed(|ip| ip.address = "203.0.113.11".parse().ok()));
         assert!(
             !changed(|ip| ip.ports.push(443)),
             "the address stays while its ports change"

@@ -300,6 +300,7 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                     by: self.me,
                     age: Duration::ZERO,
                     lifetime,
+                    ttl: self.api.ttl(),
                 };
                 status.routing = Some(view);
                 // The view ages from `routing_at`. The provider may have answered from its state at

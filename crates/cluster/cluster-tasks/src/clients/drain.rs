@@ -36,7 +36,7 @@ impl ClientTraffic {
     pub(super) fn drain<M: NodeRuntime>(&self, ip: &FloatingIpSpec) -> BoxFuture<'static, ()> {
         let connections = Arc::clone(&self.connections);
         let name = ip.name.clone();
-        let address = ip.address;
+        let ip = ip.clone();
         tracing::debug!(ip = %name, "draining");
         connections.set_draining(&name, true);
 
@@ -51,10 +51,10 @@ impl ClientTraffic {
 
             // For the proxy, a response ends when the kernel has it. A slow client needs seconds
             // for the kernel's megabytes.
-            let mut backlog = Backlog::of(&not_kept(connections.sending(address).await));
+            let mut backlog = Backlog::of(&not_kept(connections.sending(&ip).await));
             while !backlog.0.is_empty() {
                 M::sleep(POLL_INTERVAL).await;
-                backlog.update(&not_kept(connections.sending(address).await));
+                backlog.update(&not_kept(connections.sending(&ip).await));
             }
             connections.requests_ended(&name, keeps).await;
         }

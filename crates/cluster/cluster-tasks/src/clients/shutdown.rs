@@ -12,7 +12,7 @@ use twinsite_consensus::RaftStopReason;
 use twinsite_controller::LeaseStopReason;
 use twinsite_controller::report::report_interval;
 use twinsite_floating_ip::ADMISSION_DELAY;
-use twinsite_model::ClusterSpec;
+use twinsite_model::{ClusterSpec, State};
 
 /// Grace period for requests in flight at shutdown.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -89,7 +89,9 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
 
     stop_reconciler.await;
     if let Some(traffic) = traffic {
-        traffic.end::<M>(keeps_connections).await;
+        traffic
+            .end::<M>(&context.raft.state(), keeps_connections)
+            .await;
     }
 
     if let Some(sent_at) = last_reports_sent_at {
@@ -118,6 +120,7 @@ impl ClientTraffic {
             served
                 .iter()
                 .filter_map(|ip| spec.floating_ip(ip))
+                .filter(|ip| !(keeps_connections && ip.is_name()))
                 .map(|ip| self.drain::<M>(ip)),
         );
         let kept_requests = async {
@@ -131,10 +134,16 @@ impl ClientTraffic {
 
     /// Keeps or closes what no lease covers. Traffic that a provider routes here still arrives, and
     /// was served until now.
-    async fn end<M: NodeRuntime>(&self, keeps_connections: bool) {
+    async fn end<M: NodeRuntime>(&self, state: &State, keeps_connections: bool) {
         self.connections.stop_accepting_routed(keeps_connections);
         if keeps_connections && !self.connections.served().is_empty() {
             M::sleep(ADMISSION_DELAY).await;
+        }
+
+        if keeps_connections {
+            for name in state.spec.iter().flat_map(|spec| spec.names()) {
+                self.connections.keep_in_place(&name.name);
+            }
         }
 
         for ip in self.connections.served() {

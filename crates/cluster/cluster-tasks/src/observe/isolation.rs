@@ -132,7 +132,7 @@ impl EntranceProbe {
         public: Option<Vec<IpAddr>>,
     ) -> Option<Self> {
         if !first.provider.is_routed() {
-            return Some(Self::Address((first.address, first.probe_port()?).into()));
+            return Some(Self::Address((first.address?, first.probe_port()?).into()));
         }
 
         // A running host proves no service if the address stops without a quorum.

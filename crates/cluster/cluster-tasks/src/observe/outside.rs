@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use ports::PortHistory;
 use slots::ProbeSlots;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -75,17 +75,16 @@ impl ExternalProber {
     }
 
     /// Keeps one probe task running for each floating IP, and restarts those whose settings have
-    /// changed. It skips a routed address that `is_pointless` to probe, because the probe would not
-    /// leave this host, or because the address refuses clients on purpose.
+    /// changed. `target` returns the address to probe, or `None` if a probe is pointless.
     pub(crate) fn configure<M: NodeRuntime>(
         &self,
         spec: &ClusterSpec,
-        is_pointless: impl Fn(&FloatingIpSpec) -> bool,
+        target: impl Fn(&FloatingIpSpec) -> Option<IpAddr>,
     ) {
         let pace = ProbePace::of(spec);
         let config = |ip: &FloatingIpSpec| {
             // An address without a port for plain HTTP is not probed.
-            let address = SocketAddr::new(ip.address, ip.probe_port()?);
+            let address = SocketAddr::new(target(ip)?, ip.probe_port()?);
             // The node's `dial` setting translates destinations, for networks that rewrite
             // addresses. A translation may cover only the main port, so the other ports are then
             // not probed.
@@ -107,16 +106,20 @@ impl ExternalProber {
             ))
         };
 
-        // A non-routed address is bound only at its owner, which can change without a call of this
-        // function. Its probe always runs, and `owner_changed` tells it of a new owner.
-        let remote = spec
-            .floating_ips
-            .iter()
-            .filter(|ip| !(ip.provider.is_routed() && is_pointless(ip)));
-        let wanted: BTreeMap<_, _> = remote.filter_map(config).collect();
+        let wanted: BTreeMap<_, _> = spec.floating_ips.iter().filter_map(config).collect();
+        let mut running = self.running();
+
+        // The target of a name changes with its owner. A port that has answered must still count
+        // as silent if it fails there.
+        let mut histories: BTreeMap<_, _> = spec
+            .names()
+            .filter_map(|ip| {
+                let history = running.get(&ip.name)?.probe.history.lock();
+                Some((&ip.name, history.for_next_owner(&ip.ports)))
+            })
+            .collect();
 
         // Dropping a handle stops its probe, whose last result is then outdated.
-        let mut running = self.running();
         running.retain(|ip, handle| wanted.get(ip) == Some(&handle.probe.config));
         self.answers.send_if_modified(|answers| {
             let outdated = answers.keys().any(|ip| !running.contains_key(ip));
@@ -127,14 +130,19 @@ impl ExternalProber {
         });
 
         for (ip, config) in wanted {
-            running
-                .entry(ip)
-                .or_insert_with_key(|ip| self.start_probe::<M>(ip, config));
+            running.entry(ip).or_insert_with_key(|ip| {
+                self.start_probe::<M>(ip, config, histories.remove(ip).unwrap_or_default())
+            });
         }
     }
 
     /// Starts the task that probes one address until its handle is dropped.
-    fn start_probe<M: NodeRuntime>(&self, ip: &FloatingIpName, config: ProbeConfig) -> ProbeHandle {
+    fn start_probe<M: NodeRuntime>(
+        &self,
+        ip: &FloatingIpName,
+        config: ProbeConfig,
+        history: PortHistory,
+    ) -> ProbeHandle {
         let probe = Arc::new(AddressProbe {
             ip: ip.clone(),
             config,
@@ -142,7 +150,7 @@ impl ExternalProber {
             answers: self.answers.clone(),
             owner_changed: Notify::new(),
             slots: Arc::clone(&self.slots),
-            history: Mutex::default(),
+            history: Mutex::new(history),
         });
         // This node may have become the owner before this probe existed.
         probe.history.lock().is_local = self.local.lock().get(ip) == Some(&true);

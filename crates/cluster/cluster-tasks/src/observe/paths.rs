@@ -48,8 +48,8 @@ pub trait HostNetwork: Send + 'static {
     fn is_beyond_router(&self, address: IpAddr) -> Option<bool>;
     /// Returns the carrier, route and gateway of each address, in order.
     fn client_paths(&mut self, ips: &[&FloatingIpSpec]) -> Vec<ClientPath>;
-    /// Records which of these ports have traffic.
-    fn measure_traffic(&mut self, ports: &BTreeSet<SocketAddr>);
+    /// Records which ports of these floating IPs have traffic.
+    fn measure_traffic(&mut self, ips: &[&FloatingIpSpec]);
 }
 
 /// The slowly changing facts about a host.
@@ -194,15 +194,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             .iter()
             .filter(is_owned)
             .filter(|ip| self.has_network_path(&ip.name));
-
-        let ports = owned
-            .flat_map(|ip| {
-                ip.ports
-                    .iter()
-                    .map(|port| SocketAddr::new(ip.address, *port))
-            })
-            .collect();
-        self.network.measure_traffic(&ports);
+        let owned: Vec<_> = owned.collect();
+        self.network.measure_traffic(&owned);
     }
 
     /// Whether the way to an address can be measured. [`Self::survey`] creates no observer for one
@@ -234,8 +227,10 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
     fn survey(&mut self, state: &State, spec: &ClusterSpec) {
         // An address that stays on this machine, as on loopback, has no path to measure.
         let remote = |ip: &FloatingIpSpec| {
+            let at_first_candidate = || ip.main_address_at(spec.candidates(ip).next()?);
+            let address = state.owner_address(ip).or_else(at_first_candidate)?;
             self.network
-                .remote_address((ip.address, *ip.ports.first()?).into())
+                .remote_address((address, *ip.ports.first()?).into())
         };
         let measured: Vec<_> = spec
             .floating_ips
@@ -317,7 +312,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let is_public = |own: &IpAddr| {
             spec.floating_ips
                 .iter()
-                .any(|ip| is_comparable(*own, ip.address))
+                .filter_map(|ip| ip.address)
+                .any(|address| is_comparable(*own, address))
         };
         addresses.retain(is_public);
         if addresses.is_empty() {

@@ -10,10 +10,16 @@ use std::sync::{Arc, Weak};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{BootTime, NodeId, State};
 
-/// Whether the connections of an address can be kept. A loopback address belongs to a cluster on
-/// one machine.
-pub const fn can_keep(ip: &FloatingIpSpec) -> bool {
-    !matches!(ip.provider, ProviderKind::Loopback) && !ip.address.is_loopback()
+/// Whether the relay can keep the connections of an address.
+pub fn can_keep(ip: &FloatingIpSpec) -> bool {
+    relayed_address(ip).is_some()
+}
+
+/// Returns the address whose packets the relay can carry. A loopback address belongs to a cluster on
+/// one machine, and the connections of a name need no relay.
+pub(super) fn relayed_address(ip: &FloatingIpSpec) -> Option<IpAddr> {
+    let address = ip.address.filter(|address| !address.is_loopback());
+    address.filter(|_| ip.provider != ProviderKind::Loopback)
 }
 
 pub(super) enum Role {
@@ -45,11 +51,10 @@ impl AddressRoles {
         handles: &FloatingIpHandles,
     ) {
         let Some(spec) = &state.spec else { return };
-        let own = spec
-            .service_ips()
-            .filter(|ip| can_keep(ip) && spec.candidates(ip).any(|node| node.id == me));
+        let own = spec.service_ips().filter(|ip| spec.is_candidate(ip, me));
 
-        let roles = own.map(|ip| {
+        let roles = own.filter_map(|ip| {
+            let address = relayed_address(ip)?;
             let role = if ip.provider.is_routed() {
                 let is_owner = state.owner(&ip.name).is_some_and(|owner| owner.node == me);
                 Role::Routed {
@@ -64,7 +69,7 @@ impl AddressRoles {
                         .unwrap_or_default(),
                 )
             };
-            (ip.address, role)
+            Some((address, role))
         });
         let roles = roles.collect();
         self.0.lock().by_address = roles;

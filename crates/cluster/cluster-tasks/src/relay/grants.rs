@@ -1,7 +1,7 @@
 //! The permissions of a relay link: only a candidate of an address relays for it, and only at the
 //! address's own ports.
 
-use super::addresses::can_keep;
+use super::addresses::relayed_address;
 use super::link::RelayMessage;
 use super::packet::TcpHeader;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,11 +24,11 @@ pub(super) struct AddressGrant {
 
 impl Grants {
     pub(super) fn of(spec: &ClusterSpec) -> Self {
-        let grant = |ip: &FloatingIpSpec| AddressGrant {
+        let grant = |ip: &FloatingIpSpec, address| AddressGrant {
             candidates: spec.candidates(ip).map(|node| node.id).collect(),
             ports: ip.ports.clone(),
             media_ports: spec
-                .media_routes(ip.address)
+                .media_routes(address)
                 .into_iter()
                 .map(|route| route.ports)
                 .collect(),
@@ -36,8 +36,8 @@ impl Grants {
 
         Self(
             spec.service_ips()
-                .filter(|ip| can_keep(ip))
-                .map(|ip| (ip.address, grant(ip)))
+                .filter_map(|ip| Some((ip, relayed_address(ip)?)))
+                .map(|(ip, address)| (address, grant(ip, address)))
                 .collect(),
         )
     }

@@ -118,9 +118,10 @@ impl Relay {
 
             // An address is known if this node may own it, and its connections can be kept.
             if let Some(operation) = move_to_prepare(state, ip, arrivals).filter(needs_handover)
-                && self.0.roles.is_known(ip.address)
+                && let Some(address) = ip.address.filter(|it| self.0.roles.is_known(*it))
             {
-                let start = || self.start::<M>(ip, vec![operation.target], Some(operation.id));
+                let start =
+                    || self.start::<M>(ip, address, vec![operation.target], Some(operation.id));
                 handovers.entry(ip.name.clone()).or_insert_with(start);
             }
         }
@@ -164,7 +165,8 @@ impl Relay {
 
     /// Begins a handover for a reload, after which any of `targets` may get the address.
     pub fn begin_handover<M: NodeRuntime>(&self, ip: &FloatingIpSpec, targets: Vec<NodeId>) {
-        let handover = self.start::<M>(ip, targets, None);
+        let Some(address) = ip.address else { return };
+        let handover = self.start::<M>(ip, address, targets, None);
         self.0.handovers.lock().insert(ip.name.clone(), handover);
     }
 
@@ -179,12 +181,13 @@ impl Relay {
     fn start<M: NodeRuntime>(
         &self,
         ip: &FloatingIpSpec,
+        address: IpAddr,
         targets: Vec<NodeId>,
         operation: Option<OperationId>,
     ) -> Handover {
         let sweep = Sweep {
             ip: ip.name.clone(),
-            address: ip.address,
+            address,
             is_routed: ip.provider.is_routed(),
             targets,
         };

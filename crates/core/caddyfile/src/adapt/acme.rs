@@ -238,14 +238,21 @@ fn dns_provider(one: &Directive, notes: &mut Diagnostics) -> Option<DnsProviderK
     let Some(provider) = one.arguments.first() else {
         return line::usage_error(one, &format!("{} PROVIDER", one.name.text), notes);
     };
-    if provider.text == "ovh" {
-        let remedy = "give them to `[provider.ovh]` in the node.toml of the serving nodes";
+    let built_in = match provider.text.as_str() {
+        "ovh" => Some((DnsProviderKind::Ovh, "OVH's DNS")),
+        "cloudflare" => Some((DnsProviderKind::Cloudflare, "Cloudflare's DNS")),
+        "hetzner" => Some((DnsProviderKind::HetznerCloud, "Hetzner's DNS")),
+        "rfc2136" => Some((DnsProviderKind::Rfc2136, "the name server")),
+        _ => None,
+    };
+    if let Some((service, label)) = built_in {
+        let table = service.table();
         notes.warn(
             &provider.place,
-            "the credentials for OVH's DNS are secrets, and were not copied",
-            remedy,
+            format!("the credentials for {label} are secrets, and were not copied"),
+            format!("give them to `[provider.{table}]` in the node.toml of the serving nodes"),
         );
-        return Some(DnsProviderKind::Ovh);
+        return Some(service);
     }
 
     let what = "twinsite has no client for this DNS provider, so [acme] got `dns = \"exec\"`, \

@@ -532,6 +532,9 @@ fn is_released(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
 fn cause(view: &View<'_>, ip: &FloatingIpSpec, failure: &Failure) -> String {
     match failure {
         Failure::Broken { node, why } => format!("{} could not serve it: {why}", view.name(*node)),
+        Failure::Cached(node) => {
+            format!("DNS caches named {}, which did not serve", view.name(*node))
+        }
         Failure::NoCertificate => "there was no certificate".to_owned(),
         Failure::Vacant(node) => match (
             view.operation(&ip.name).and_then(|it| it.evidence.first()),

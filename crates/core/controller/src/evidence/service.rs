@@ -10,7 +10,7 @@ use super::contact::Contact;
 use super::grade::{self, Impact, Outside};
 use super::view::View;
 use crate::feedback::certificates;
-use crate::moves::{owner_state, provider_calls};
+use crate::moves::{names, owner_state, provider_calls};
 use crate::report::OutsideView;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, NodeId, Owner};
@@ -34,11 +34,35 @@ pub(crate) enum Failure {
         why: String,
     },
     NoCertificate,
+    /// DNS caches may still have the address of this former owner, which does not serve.
+    Cached(NodeId),
 }
 
 /// Judges an address. The address is down without a running holder, without a certificate, or with
 /// a fault that stops clients. The result `Served` needs positive evidence.
 pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
+    let service = for_new_clients(view, ip);
+    if !matches!(service, Service::Served(_)) {
+        return service;
+    }
+
+    // The outage of a name lasts until the caches have dropped every address that does not serve.
+    for node in names::cached_nodes(view, ip) {
+        match at_former_owner(view, ip, node) {
+            Service::Served(_) => {}
+            Service::Unknown => return Service::Unknown,
+            Service::Down(_) => return Service::Down(Failure::Cached(node)),
+        }
+    }
+
+    if names::points_elsewhere(view, ip) {
+        return Service::Unknown;
+    }
+    service
+}
+
+/// Judges an address for the clients that have nothing cached.
+fn for_new_clients(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     // The entrance is closed, or has only just opened. The clients of a closed entrance take the
     // first entrance, which has its own judgement.
     if view.refuses_probes(&ip.name) {
@@ -50,6 +74,9 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
 
     let is_gone = owner.revoked || owner_state::of(view, ip, owner).is_gone();
     let receiver = provider_calls::receiver(view, ip).unwrap_or(owner.node);
+    if ip.is_name() && receiver != owner.node {
+        return at_former_owner(view, ip, receiver);
+    }
     if ip.provider.is_routed() && (is_gone || receiver != owner.node) {
         return through_provider(view, ip, receiver);
     }
@@ -126,6 +153,26 @@ fn through_provider(view: &View<'_>, ip: &FloatingIpSpec, receiver: NodeId) -> S
             Contact::Awaited { .. } => Service::Unknown,
             Contact::Silent => Service::Down(Failure::Vacant(Some(receiver))),
         },
+    }
+}
+
+/// Judges a node that gets clients of a name without owning it. Only the probes of a standby reach
+/// that node.
+fn at_former_owner(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Service {
+    match view.contact(node) {
+        Contact::Awaited { .. } => Service::Unknown,
+        Contact::Silent => Service::Down(Failure::Vacant(Some(node))),
+        Contact::Heard(_) => {
+            let mut flaws = grade::flaws(view, ip, node).into_iter();
+            match flaws.find(|it| it.grade.is_impaired_or_dead() && it.impact == Impact::NotServed)
+            {
+                Some(flaw) => Service::Down(Failure::Broken {
+                    node,
+                    why: flaw.why,
+                }),
+                None => served_by(view, ip, node),
+            }
+        }
     }
 }
 

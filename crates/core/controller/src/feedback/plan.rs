@@ -5,7 +5,7 @@ use crate::evidence::view::View;
 use crate::moves::provider_calls::ProviderProgress;
 use crate::moves::receivers;
 use crate::moves::rule_result::RuleResult;
-use crate::moves::{journal, manual_moves, owner_state};
+use crate::moves::{journal, manual_moves, names, owner_state};
 use crate::operator::OperatorRefusal;
 use crate::report::FaultKind;
 use std::time::Duration;
@@ -93,6 +93,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         keeps_connections(choice.kind, manual_moves::reason(request)) && can_keep(view, ip, target);
     let has_failed = |node: &NodeId| {
         tries_to_keep
+            && !ip.is_name()
             && view
                 .contact(*node)
                 .heard()
@@ -114,7 +115,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         failed_relays,
         streams: load.map_or(0, |load| load.streams),
         stranded_tunnels: match load {
-            Some(load) if tries_to_keep => load.stranded_tunnels,
+            Some(load) if tries_to_keep && !ip.is_name() => load.stranded_tunnels,
             _ => 0,
         },
         keepers: loads
@@ -143,16 +144,20 @@ pub const fn keeps_connections(kind: OperationKind, reason: Reason) -> bool {
 /// Whether both nodes relay. Calls reconnect all the same if their media goes to the address and is
 /// not forwarded.
 fn can_keep(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> bool {
+    // The connections of a name stay at their host's own address, and need no relay.
+    let Some(address) = ip.address else {
+        return true;
+    };
+
     let relays = |node: Option<NodeId>| {
         node.and_then(|node| view.contact(node).heard())
             .is_some_and(|it| it.load.relays)
     };
-    let announces = |upstream: &UpstreamSpec| {
-        view.index.expected_announcement(&upstream.name) == Some(ip.address)
-    };
+    let announces =
+        |upstream: &UpstreamSpec| view.index.expected_announcement(&upstream.name) == Some(address);
     let loses_media = !view.spec.media.forward && view.spec.upstreams.iter().any(announces);
     let ends = [view.owner(&ip.name).map(|owner| owner.node), target];
-    !ip.address.is_loopback() && ends.into_iter().all(relays) && !loses_media
+    !address.is_loopback() && ends.into_iter().all(relays) && !loses_media
 }
 
 /// Predicts the outage. A planned move is estimated from earlier ones; a move from a silent owner
@@ -276,7 +281,10 @@ fn steps(
             .and_then(|owner| view.contact(owner.node).heard());
         let mut what =
             "the owner hands its connections to the relay, or finishes their requests".to_owned();
-        if owner.is_some_and(|report| report.load.has_program) {
+        if ip.is_name() {
+            "the owner keeps its connections, and serves whoever still arrives"
+                .clone_into(&mut what);
+        } else if owner.is_some_and(|report| report.load.has_program) {
             what += "; the traffic of its local program is not kept";
         }
         steps.push(step(Step::Drain, &what, limit));
@@ -288,11 +296,13 @@ fn steps(
         "the target gets the next token and the address",
         commit,
     ));
-    steps.push(step(
-        Step::Observe,
-        "the target reports that it holds the address",
-        observe,
-    ));
+    let arrival = if ip.is_name() {
+        let ttl = names::ttl(view, ip).as_secs();
+        &format!("the name servers show the target's address, and clients follow within {ttl} s")
+    } else {
+        "the target reports that it holds the address"
+    };
+    steps.push(step(Step::Observe, arrival, observe));
 
     if view.spec.media.enabled {
         steps.push(step(

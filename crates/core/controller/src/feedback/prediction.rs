@@ -4,6 +4,7 @@
 use crate::evidence::links;
 use crate::evidence::view::View;
 use crate::evidence::voters::{self, VoterCount};
+use crate::moves::names;
 use crate::moves::placement::RESTART_WAIT;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
@@ -47,13 +48,21 @@ const USUAL_COMMIT_TIME: Duration = Duration::from_millis(10);
 /// Time that providers state for a move. It stands in until one is measured.
 const DOCUMENTED_PROVIDER_TIME: Duration = Duration::from_mins(1);
 
-/// Estimates the time from the fence until the clients arrive at the target: four commits, or the
-/// work of a provider.
+/// Time until the name servers show a changed record. It stands in until one is measured.
+const USUAL_RECORD_TIME: Duration = Duration::from_secs(10);
+
+/// Estimates the time from the fence until the clients arrive at the target. For a name, that
+/// includes the TTL.
 pub(crate) fn usual_handover(
     view: &View<'_>,
     ip: &FloatingIpSpec,
     target: Option<NodeId>,
 ) -> Prediction {
+    route_change(view, ip, target).after(names::ttl(view, ip))
+}
+
+/// Estimates the time until the route leads to the target: four commits, or the work of a provider.
+fn route_change(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> Prediction {
     if !ip.provider.needs_calls() {
         return Prediction::by_timings(4 * USUAL_COMMIT_TIME);
     }
@@ -81,6 +90,7 @@ pub(crate) fn usual_handover(
             about: *took,
             moves: u32::try_from(measured.len()).unwrap_or(u32::MAX),
         },
+        None if ip.is_name() => Prediction::by_timings(USUAL_RECORD_TIME),
         None => Prediction::by_timings(DOCUMENTED_PROVIDER_TIME),
     }
 }
@@ -93,6 +103,14 @@ pub(crate) fn after_release(
     failover_stats: &FailoverStats,
     trigger: MoveTrigger,
 ) -> Prediction {
+    // In a planned move of a name, both hosts serve throughout.
+    if ip.is_name() && trigger == MoveTrigger::Planned {
+        return Prediction::by_timings(Duration::ZERO);
+    }
+    if ip.is_name() {
+        return usual_handover(view, ip, target).after(names::delay(view));
+    }
+
     // The statistics mix all addresses, and a provider takes far longer than the cluster.
     if ip.provider.needs_calls() {
         let wait = if trigger == MoveTrigger::Released {
@@ -121,6 +139,9 @@ pub(crate) fn after_silence(
         Some(arrival) if !ip.provider.needs_calls() => Prediction::measured(arrival),
         _ => usual_handover(view, ip, target),
     };
+    if ip.is_name() {
+        return arrival.after(names::delay(view));
+    }
     arrival.after(view.timing.wait())
 }
 

@@ -89,6 +89,11 @@ pub enum Cause {
     },
     /// No running node has this address, and the cluster is moving it.
     Vacant(FloatingIpName),
+    /// DNS caches may still have the address of a former owner that does not serve.
+    Cached {
+        ip: FloatingIpName,
+        node: NodeId,
+    },
     /// An alarm that nothing else explains.
     Alarm(Alarm),
 }
@@ -191,6 +196,10 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
                 has_failed: left.iter().any(is_order),
             }
         }
+        Symptom::Down(ip, Failure::Cached(node)) => Cause::Cached {
+            ip: ip.clone(),
+            node: *node,
+        },
         // `node_fault` has caught a broken node above. `Symptom::NoCertificate` sorts earlier, and
         // has taken its outages. The only failure left is an address without a node.
         Symptom::Down(ip, _) => Cause::Vacant(ip.clone()),
@@ -303,7 +312,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
             kind: FaultKind::Disk,
             ..
         }) => follows_from_disk(view, *node, symptom),
-        Cause::Vacant(ip) => symptom.unreached() == Some(ip),
+        Cause::Vacant(ip) | Cause::Cached { ip, .. } => symptom.unreached() == Some(ip),
         Cause::Alarm(alarm) => {
             // A critical alarm about an address explains why that address is unreached. Lost audio
             // or video is critical too, but keeps no client from reaching the address.

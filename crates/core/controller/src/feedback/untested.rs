@@ -42,9 +42,14 @@ fn ports(view: &View<'_>, ip: &FloatingIpSpec, standby: NodeId) -> Option<String
 fn route(view: &View<'_>, ip: &FloatingIpSpec, standby: NodeId) -> Option<String> {
     let is_untested =
         ip.provider.needs_calls() && view.state.move_result(&ip.name, standby).is_none();
+    let subject = if ip.is_name() {
+        "the change of the records"
+    } else {
+        "the provider's route"
+    };
     is_untested.then(|| {
         format!(
-            "the provider's route to {}: no verified move to it is on record",
+            "{subject} to {}: no verified move to it is on record",
             view.name(standby)
         )
     })

@@ -225,6 +225,10 @@ impl Cause {
             Self::NodeFault { nodes, why } => {
                 format!("{} cannot serve clients: {why}", names(nodes))
             }
+            Self::Cached { ip, node } => format!(
+                "DNS caches may still send clients of {ip} to {}, which does not serve",
+                state.node_name(*node)
+            ),
             // No running node has the address, but a move may have begun.
             Self::Vacant(ip) => match state
                 .floating_ips
@@ -290,6 +294,7 @@ fn remedy(state: &State, problem: &Problem) -> String {
             "`twinsite certificate list` shows each host's certificates."
         }
         Cause::NodeFault { .. } => "`twinsite explain` shows each candidate.",
+        Cause::Cached { .. } => "Wait for the records' TTL; all other clients are served already.",
         Cause::Vacant(_) => "`twinsite explain` shows what the cluster waits for.",
         // Only an alarm's summary needs the names of nodes, and its remedy does not.
         Cause::Alarm(alarm) => describe_alarm(alarm, &|_| String::new()).1,
@@ -431,7 +436,7 @@ fn routes_down(routes: &[RouteId]) -> String {
 
 fn address(state: &State, ip: &FloatingIpName) -> String {
     let spec = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
-    spec.map_or_else(|| ip.to_string(), |spec| format!("{ip} ({})", spec.address))
+    spec.map_or_else(|| ip.to_string(), |spec| format!("{ip} ({})", spec.label()))
 }
 
 fn list(names: impl IntoIterator<Item = impl Display>) -> String {

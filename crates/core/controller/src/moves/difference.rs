@@ -3,7 +3,7 @@
 //!
 //! The *back-off* keeps an address from returning soon to a node that has lost it for a fault.
 
-use super::provider_calls;
+use super::{names, provider_calls};
 use crate::evidence::grade::{self, Evidence, Flaw, Grade, Outside};
 use crate::evidence::leader_term::{DifferenceTimer, DifferenceTimers, ServiceRecord};
 use crate::evidence::routes;
@@ -111,8 +111,9 @@ pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceT
         let delay = delay(view, ip, flaw.evidence);
 
         // No probe can reach the owner before the provider's route does, so the time starts then.
-        let is_too_early =
-            flaw.evidence.is_from_observers() && provider_calls::is_on_way_to_owner(view, ip);
+        let is_too_early = flaw.evidence.is_from_observers()
+            && ip.is_routed_address()
+            && provider_calls::is_on_way_to_owner(view, ip);
         let before = if is_too_early { None } else { before };
 
         for node in grade::others(view, ip, owner.node) {
@@ -233,6 +234,15 @@ fn delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Duration {
         return Duration::ZERO;
     }
 
+    let usual = usual_delay(view, ip, evidence);
+    if ip.is_name() {
+        usual.max(names::delay(view))
+    } else {
+        usual
+    }
+}
+
+fn usual_delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Duration {
     // A candidate may have lost its uplink in the same moment, and must have time to notice that.
     // Evidence from probes of a path has already taken that time. An obstacle on the owner's host,
     // such as an expired certificate, has nothing to do with an uplink.

@@ -227,7 +227,7 @@ impl Journal<'_> {
             StepProgress::WaitingFor(format!("{target} to hold the address"))
         } else if !routed {
             StepProgress::Done(format!("{target} is seen to hold the address"))
-        } else if self.ip.is_spare() && Outside::of(self.view, self.ip).verifier().is_some() {
+        } else if self.is_spare_seen_at_target() {
             // The provider is asked about a spare too rarely to time its move.
             StepProgress::Done(format!("{target} holds the address, and gets its packets"))
         } else if provider_calls::route(self.view, &self.ip.name)
@@ -246,6 +246,12 @@ impl Journal<'_> {
         };
 
         self.settle(Step::Observe, Some(Step::Announce), limit, progress)
+    }
+
+    /// The probes of a name go to its owner, and so show nothing about its records.
+    fn is_spare_seen_at_target(&self) -> bool {
+        let outside = || Outside::of(self.view, self.ip);
+        self.ip.is_spare() && !self.ip.is_name() && outside().verifier().is_some()
     }
 
     /// Announce step: waits until no meeting instance announces a wrong address.
@@ -277,6 +283,10 @@ impl Journal<'_> {
         let observers = self.view.spec.nodes.iter().filter(|node| can_probe(node));
 
         let progress = match Outside::of(self.view, self.ip).verifier() {
+            // The probes of a name reach its owner whatever the records say.
+            _ if self.ip.is_name() && provider_calls::pending(self.view, self.ip).is_some() => {
+                StepProgress::WaitingFor("the records to point to the new owner".to_owned())
+            }
             // An observer that has not reported yet may be the farthest.
             Some(_) if self.view.awaits_first_reports(observers).is_some() => {
                 StepProgress::WaitingFor(FIRST_REPORTS.to_owned())

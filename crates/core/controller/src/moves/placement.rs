@@ -6,6 +6,7 @@
 
 use super::crash_loop;
 use super::difference::{self, Difference};
+use super::names;
 use super::owner_state::{self, OwnerState, has_successor};
 use super::results;
 use super::rule_result::RuleResult;
@@ -223,6 +224,22 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         return wait(WaitReason::OtherVersion, until);
     }
 
+    if let Some(owner) = owner
+        && let Some(until) = names::return_deadline(view, ip, owner, cause.reason)
+    {
+        return wait(WaitReason::OwnerReturn, until);
+    }
+
+    // A name also returns to an owner that was restarted on purpose.
+    if is_replaced
+        && ip.is_name()
+        && let Some(owner) = owner
+        && !has_reloaded(view, ip, owner)
+    {
+        let line = format!("{} has restarted", view.name(owner.node));
+        cause = Cause::unserved(Reason::OwnerRestarted, line);
+    }
+
     // A restart needs no call to the provider, so it is quicker than the move of a routed address.
     let has_crashed = cause.reason == Reason::OwnerReleased;
     if has_crashed
@@ -328,13 +345,18 @@ fn restart_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
 fn reload_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<BootTime> {
     let term = view.leader_term;
     let leases = &view.leader_term.lease_manager;
-    let is_reloading = leases.released_by(&ip.name, owner) == Some(ReleaseSource::ReloadingHolder);
     let until = leases
         .last_grant(&ip.name, owner.token)
         .unwrap_or(term.elected_at)
         + view.timing.lease
         + RESTART_WAIT;
-    (is_reloading && view.now < until).then_some(until)
+    (has_reloaded(view, ip, owner) && view.now < until).then_some(until)
+}
+
+/// Whether an owner has released an address in order to replace its process.
+fn has_reloaded(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> bool {
+    let leases = &view.leader_term.lease_manager;
+    leases.released_by(&ip.name, owner) == Some(ReleaseSource::ReloadingHolder)
 }
 
 /// Finds the most urgent reason to move an address.

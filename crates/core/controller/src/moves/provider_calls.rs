@@ -223,7 +223,7 @@ fn last_call(view: &View<'_>, ip: &FloatingIpName) -> ProviderCallId {
 }
 
 /// Returns the newest routing that any node knows.
-fn newest(view: &View<'_>, ip: &FloatingIpName) -> Option<RoutingView> {
+pub(super) fn newest(view: &View<'_>, ip: &FloatingIpName) -> Option<RoutingView> {
     let known = routing_reports(view, ip)
         .map(|(_, seen)| seen)
         .filter(|seen| seen.after <= last_call(view, ip));
@@ -260,7 +260,7 @@ pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<S
     let why: Vec<_> = unable(view, &ip.name)
         .map(|(node, why)| format!("{}: {why}", view.name(node)))
         .collect();
-    let provider = ip.provider.as_str();
+    let provider = ip.credentials_table();
     Some(if why.is_empty() {
         format!(
             "no reporting node has credentials: write [provider.{provider}] in the node.toml of \
@@ -313,6 +313,8 @@ pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     let owner = view.owner(&ip.name)?;
     let routed = match route(view, &ip.name) {
         Route::To(node) if node == owner.node => return None,
+        Route::To(node) if ip.is_name() => format!("its records point to {}", view.name(node)),
+        Route::Elsewhere if ip.is_name() => "its records do not all point to one node".to_owned(),
         Route::To(node) => format!("the provider routes it to {}", view.name(node)),
         Route::Elsewhere => "the provider routes it to no node".to_owned(),
         Route::Unsettled => match no_caller_reason(view, ip) {

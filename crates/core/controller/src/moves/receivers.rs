@@ -4,6 +4,7 @@
 //! The agreed owner is not the only receiver. A provider may route the clients to a former
 //! owner long after the cluster has stopped waiting, and even after its API shows the new route.
 
+use super::names;
 use super::provider_calls::{self, Route};
 use crate::evidence::view::View;
 use crate::report::OutsideView;
@@ -13,6 +14,13 @@ use twinsite_model::{NodeId, Outcome};
 
 /// Returns the nodes at which clients of an address may arrive, now or without a further decision.
 pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> BTreeSet<NodeId> {
+    let mut nodes = by_route(view, ip);
+    nodes.extend(names::cached_nodes(view, ip));
+    nodes
+}
+
+/// Like [`of`], for clients without a cached address.
+pub(super) fn by_route(view: &View<'_>, ip: &FloatingIpSpec) -> BTreeSet<NodeId> {
     // An automatic closure may end at any time.
     if view.state.closure(&ip.name).is_some_and(|it| it.is_manual) {
         return BTreeSet::new();
@@ -28,7 +36,8 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> BTreeSet<NodeId> {
     if ip.provider.needs_calls() {
         nodes.extend(provider_calls::receiver(view, ip));
         nodes.extend(responders(view, ip));
-        if provider_calls::route(view, &ip.name) == Route::Unsettled {
+        let is_unsettled = provider_calls::route(view, &ip.name) == Route::Unsettled;
+        if is_unsettled || names::points_elsewhere(view, ip) {
             nodes.extend(owner_before_unverified_move(view, ip));
         }
     }

@@ -82,7 +82,7 @@ pub(crate) fn late_arrival(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Comma
         outside.is_reached()
     };
     let has_arrived = is_reached
-        && receivers::of(view, ip) == [owner].into()
+        && receivers::by_route(view, ip) == [owner].into()
         && matches!(service::of(view, ip), Service::Served(_));
     if !has_arrived {
         return None;

@@ -12,6 +12,8 @@ pub enum WaitReason {
     OtherVersion,
     /// The owner of a routed address has crashed, and may restart.
     OwnerRestart,
+    /// The owner of a name is gone, and may return sooner than the clients would follow a record.
+    OwnerReturn,
     /// The owner is reloading, and its next process is not ready yet.
     OwnerReload,
     /// The best target has just given up the address.
@@ -30,6 +32,7 @@ impl WaitReason {
                 "for a node with another version, after successive owners crashed"
             }
             Self::OwnerRestart => "for the crashed owner to restart, which is quicker than a move",
+            Self::OwnerReturn => "for the owner to return, because a changed record is slower",
             Self::OwnerReload => "for the owner to finish its reload",
             Self::RetryDelay => "before it retries a node that has just given up the address",
             Self::FirstProbes => "for starting nodes to probe their upstreams",

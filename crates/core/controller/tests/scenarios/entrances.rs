@@ -20,11 +20,11 @@ fn second() -> FloatingIpName {
 /// Returns a good cluster with `public` at gra, and a fixed entrance at sbg-1.
 fn cluster_with(first: &str, address: &str) -> Cluster {
     let mut cluster = Cluster::new(|spec| {
-        spec.floating_ips[0].address = first.parse().unwrap();
+        spec.floating_ips[0].address = first.parse().ok();
         let entrance = FloatingIpSpec {
             name: second(),
             joins: Some(ip()),
-            address: address.parse().unwrap(),
+            address: address.parse().ok(),
             provider: ProviderKind::Fixed,
             node: "sbg-1".parse().ok(),
             sites: Vec::new(),

@@ -429,6 +429,7 @@ fn the_last_routing_counts_while_no_node_may_read() {
         by: GRA_1,
         age,
         lifetime,
+        ttl: Duration::ZERO,
     });
     cluster.run(Duration::from_secs(1));
     assert_eq!(

@@ -59,7 +59,7 @@ fn a_changed_address_stays_at_its_owner() {
     let mut cluster = Cluster::new(|_| {});
     let before = cluster.owner().unwrap();
     let (mut moved, _) = names(&cluster);
-    moved.address = "127.0.0.20".parse().unwrap();
+    moved.address = "127.0.0.20".parse().ok();
 
     let action = with(&cluster, std::slice::from_ref(&moved));
     cluster.request(action).unwrap();
@@ -120,7 +120,7 @@ fn a_removed_address_does_not_affect_the_election_order() {
     let (known, _) = names(&cluster);
     let mut second = known;
     second.name = "second".parse().unwrap();
-    second.address = "127.0.0.20".parse().unwrap();
+    second.address = "127.0.0.20".parse().ok();
 
     let (first, _) = names(&cluster);
     let action = with(&cluster, &[first, second.clone()]);

@@ -71,8 +71,9 @@ impl State {
     ) {
         let route = |spec: &ClusterSpec, ip: &FloatingIpName, node: NodeId| {
             let ip = spec.floating_ip(ip)?;
-            let server = spec.node(node)?.provider_server.clone();
-            Some((ip.address, ip.provider, server))
+            let node = spec.node(node)?;
+            let addresses = ip.addresses_at(node).to_vec();
+            Some((addresses, ip.provider, node.provider_server.clone()))
         };
         self.retain_move_results(|ip, node, _| route(former, ip, node) == route(spec, ip, node));
 

@@ -23,6 +23,9 @@ use crate::time::WallTime;
 use crate::timing::LeaseBound;
 use std::sync::Arc;
 
+/// Maximum length of [`State::former_public_addresses`].
+const FORMER_ADDRESSES_MAX: usize = 64;
+
 impl State {
     /// Accepts an operator's specification, unless it endangers the members, a held address or the
     /// primary Redis. The former one is kept for rollbacks.
@@ -293,6 +296,7 @@ impl State {
         if let Some(former) = former {
             self.follow_tcp_servers(&former, &spec);
             self.forget_outdated_move_results(&former, &spec);
+            self.remember_public_addresses(&former, &spec);
         }
         self.forget_removed_upstreams_and_nodes(&spec);
 
@@ -313,6 +317,16 @@ impl State {
         self.prune_acme(&spec);
         self.end_outages_of_removed(&spec);
         self.reopen_required_entrances(&spec);
+    }
+
+    fn remember_public_addresses(&mut self, former: &ClusterSpec, spec: &ClusterSpec) {
+        let present: Vec<_> = spec.public_addresses().collect();
+        let remembered = &mut self.former_public_addresses;
+        remembered.extend(former.public_addresses());
+        remembered.retain(|address| !present.contains(address));
+
+        let excess = remembered.len().saturating_sub(FORMER_ADDRESSES_MAX);
+        remembered.drain(..excess);
     }
 
     /// Drops the records of the upstreams and nodes that `spec` lacks, including the placements of

@@ -54,6 +54,11 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
                 name: write_name(name),
             })
             .collect(),
+        former_public_addresses: state
+            .former_public_addresses
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         verdicts: state.verdicts.iter().map(write_verdict).collect(),
         drains: state.drains.iter().map(write_drain).collect(),
         floating_ips: state.floating_ips.iter().map(write_floating_ip).collect(),
@@ -207,6 +212,13 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
         return Err(DecodeError::invalid("writers", "this format has none"));
     }
 
+    if format < Format::MOVE_RESULTS && !state.former_public_addresses.is_empty() {
+        return Err(DecodeError::invalid(
+            "former_public_addresses",
+            "this format has none",
+        ));
+    }
+
     let has_route_outage = state.outages.iter().any(|outage| outage.route.is_some());
     let has_newer_trial = state.spec_before_trial.is_some()
         || state.trial.as_ref().is_some_and(|it| it.needs_confirmation);
@@ -291,6 +303,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         retired_names: table(state.retired_names, "retired_names", |it| {
             Ok((NodeId(it.node), read_name(it.name, "name")?))
         })?,
+        former_public_addresses: read_former_addresses(&state.former_public_addresses)?,
         verdicts: table(state.verdicts, "verdicts", read_verdict)?.into(),
         drains: table(state.drains, "drains", read_drain)?.into(),
         floating_ips: table(state.floating_ips, "floating_ips", read_floating_ip)?.into(),
@@ -628,4 +641,10 @@ fn read_pin(pin: wire::SnapshotPin) -> Result<(RoomKey, Pin), DecodeError> {
         placed: pin.placed.map(Revision),
     };
     Ok((read_room(&pin.room)?, record))
+}
+
+fn read_former_addresses(texts: &[String]) -> Result<Vec<std::net::IpAddr>, DecodeError> {
+    let invalid = |_| DecodeError::invalid("former_public_addresses", "one is no IP address");
+    let addresses = texts.iter().map(|text| text.parse().map_err(invalid));
+    addresses.collect()
 }

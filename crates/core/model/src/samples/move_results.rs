@@ -1,7 +1,7 @@
 //! Samples of the results of moves, and of the other additions of their format.
 
 use super::{spec, state_with_writer};
-use crate::spec::{Failback, UpstreamProtocol, UpstreamSpec};
+use crate::spec::{ClusterSpec, Failback, ProviderKind, UpstreamProtocol, UpstreamSpec};
 use crate::{
     Command, Format, Incarnation, MoveResult, NodeId, OperationKind, Reason, State, UpstreamName,
     WallTime,
@@ -13,6 +13,7 @@ const FAILURE: &str = "waited in vain for the provider to route the address to s
 pub(crate) fn state_with_move_results() -> State {
     let mut state = state_with_writer();
     state.format = Format::MOVE_RESULTS;
+    state.former_public_addresses = vec![[192, 0, 2, 9].into()];
 
     let passed = MoveResult {
         at: WallTime(1_000),
@@ -33,7 +34,22 @@ pub(crate) fn state_with_move_results() -> State {
     state
 }
 
-pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 8] {
+/// Returns a specification whose nodes have the public addresses 192.0.2.ID.
+pub(crate) fn spec_with_name() -> ClusterSpec {
+    let mut spec = spec();
+    for node in &mut spec.nodes {
+        node.public_addresses = vec![[192, 0, 2, node.id.0 as u8].into()];
+    }
+
+    let ip = &mut spec.floating_ips[0];
+    ip.provider = ProviderKind::Cloudflare;
+    ip.records = vec!["meet.example.org".to_owned()];
+    ip.address = None;
+    ip.interface = None;
+    spec
+}
+
+pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 9] {
     let record = |took, failure| Command::RecordMoveResult {
         ip: spec().floating_ips[0].name.clone(),
         node: NodeId(3),
@@ -46,7 +62,7 @@ pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 8] {
     let mut with_spare = spec();
     let mut spare = with_spare.floating_ips[0].clone();
     spare.spare_of = Some(std::mem::replace(&mut spare.name, "spare".parse().unwrap()));
-    spare.address = "198.51.100.11".parse().unwrap();
+    spare.address = "198.51.100.11".parse().ok();
     spare.failback = Failback::default();
     with_spare.floating_ips.push(spare.clone());
     let begin = Command::BeginOperation {
@@ -75,6 +91,12 @@ pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 8] {
     with_patience.routes[0].connect_timeout.0 = Duration::from_secs(300);
 
     [
+        (
+            "apply-spec-with-name",
+            Command::ApplySpec {
+                spec: spec_with_name().into(),
+            },
+        ),
         (
             "apply-spec-with-probe-text",
             Command::ApplySpec {

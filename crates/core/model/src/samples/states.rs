@@ -138,6 +138,7 @@ pub(crate) fn rich_state() -> State {
         nodes: BTreeMap::from([(NodeId(1), incarnation)]),
         retired_nodes: BTreeSet::from([NodeId(9), NodeId(10)]),
         retired_names: BTreeMap::new(),
+        former_public_addresses: Vec::new(),
         verdicts: SharedMap::from_iter([(upstream("gra-meet-1"), verdict)]),
         drains: SharedMap::from_iter([(upstream("gra-meet-2"), drain)]),
         floating_ips: SharedMap::from_iter([

@@ -129,12 +129,35 @@ impl ChallengeKind {
 
 /// The service that publishes the TXT records of `dns-01`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum DnsProviderKind {
     /// OVH's DNS API, with the credentials of `[provider.ovh]`.
     Ovh,
     /// The program of `[provider.dns]`.
     Exec,
+    /// Cloudflare's API, with the token of `[provider.cloudflare]`.
+    Cloudflare,
+    /// Hetzner's Cloud API, with the token of `[provider.hetzner-cloud]`.
+    HetznerCloud,
+    /// Signed updates to the name server of `[provider.rfc2136]`.
+    Rfc2136,
+}
+
+impl DnsProviderKind {
+    /// Returns the table below `[provider]` in `node.toml` that has its credentials.
+    pub const fn table(self) -> &'static str {
+        match self {
+            Self::Ovh => "ovh",
+            Self::Exec => "dns",
+            Self::Cloudflare => "cloudflare",
+            Self::HetznerCloud => "hetzner-cloud",
+            Self::Rfc2136 => "rfc2136",
+        }
+    }
+
+    pub(super) const fn is_of_format_19(self) -> bool {
+        !matches!(self, Self::Ovh | Self::Exec)
+    }
 }
 
 impl Default for AcmeSpec {

@@ -31,7 +31,7 @@ impl ClusterSpec {
     /// have only IPv4.
     pub fn may_close(&self, ip: &FloatingIpSpec) -> bool {
         self.first_entrance(ip)
-            .is_some_and(|first| first.address.is_ipv4() || ip.address.is_ipv6())
+            .is_some_and(|first| first.has_ipv4_address() || !ip.has_ipv4_address())
     }
 
     /// Gives each second entrance without ports those of the first.

@@ -18,18 +18,24 @@ pub enum ProviderKind {
     /// An address on the owner's interface, in a network that all hosts share: a LAN, or one that spans the
     /// sites. A public block in a vRack of OVH is lost with its region.
     Netlink,
-    /// An IPv4 address that OVH routes to one server at a time. The OVH API moves it.
+    /// An IPv4 address that OVH routes to one server at a time, or `records` in a zone at OVH. The OVH API moves it.
     Ovh,
     /// A failover address of Hetzner's dedicated servers. The Robot API moves it.
     HetznerRobot,
-    /// An address that another provider routes to one server at a time. A program supplied by the operator moves it.
+    /// An address or `records` at another provider. A program supplied by the operator moves it.
     Exec,
     /// The own address of one host, which never moves. It is a second entrance, so it needs `joins` and `node`.
     Fixed,
+    /// `records` in a zone at Cloudflare.
+    Cloudflare,
+    /// `records` in a zone at Hetzner. The Cloud API changes them.
+    HetznerCloud,
+    /// `records` at a name server that accepts signed updates, such as BIND or Knot.
+    Rfc2136,
 }
 
 impl ProviderKind {
-    /// Whether the network brings the address's packets to one host only. Each candidate then
+    /// Whether an outside party decides at which host the clients arrive. Each candidate then
     /// serves without a lease.
     pub const fn is_routed(self) -> bool {
         !matches!(self, Self::Loopback | Self::Netlink)
@@ -37,7 +43,7 @@ impl ProviderKind {
 
     /// Whether a move needs a provider call.
     pub const fn needs_calls(self) -> bool {
-        matches!(self, Self::Ovh | Self::HetznerRobot | Self::Exec)
+        !matches!(self, Self::Loopback | Self::Netlink | Self::Fixed)
     }
 
     /// Returns the name used in output, logs and files.
@@ -71,14 +77,18 @@ pub enum Failback {
     After(HumanDuration),
 }
 
-/// A public address that at most one node answers for.
+/// A public address that at most one node answers for, or a DNS name that points to one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FloatingIpSpec {
     /// The floating IP's name.
     pub name: FloatingIpName,
-    /// The address.
-    pub address: IpAddr,
+    /// The address. Required, except with `records`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
+    /// Instead of `address`: the host names whose A and AAAA records point to the owner's `public_addresses`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub records: Vec<String>,
     /// An earlier floating IP to which this address is a second entrance. Both lead to the instances at that one's site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joins: Option<FloatingIpName>,
@@ -158,6 +168,16 @@ impl FloatingIpSpec {
             OnQuorumUnknown::Stop
         };
         self.on_quorum_unknown.unwrap_or(usual)
+    }
+
+    pub fn has_ipv4_address(&self) -> bool {
+        self.address.is_some_and(|address| address.is_ipv4())
+    }
+
+    /// Returns each port at the address. A name has none, because its addresses depend on the node.
+    pub fn socket_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        let at = |port: &u16| Some(SocketAddr::new(self.address?, *port));
+        self.ports.iter().filter_map(at)
     }
 
     /// Whether it is a host's own address, which never moves.

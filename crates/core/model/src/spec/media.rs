@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn media_is_forwarded_only_if_enabled() {
         let mut spec = sound_spec();
-        let floating = spec.floating_ips[0].address;
+        let floating = spec.floating_ips[0].address.unwrap();
         assert!(spec.media_routes(floating).is_empty());
 
         spec.media.forward = true;

@@ -1,7 +1,7 @@
 //! Spare addresses. A *spare* is a floating IP without clients. Its moves are *rehearsals* of the
 //! failover of another address. See `docs/guides/spare-address.md`.
 
-use super::{ClusterSpec, FloatingIpSpec, ProviderKind};
+use super::{Cidr, ClusterSpec, FloatingIpSpec, ProviderKind};
 
 impl FloatingIpSpec {
     pub const fn is_spare(&self) -> bool {
@@ -25,7 +25,8 @@ impl FloatingIpSpec {
         }
 
         self.gateway = self.gateway.or(first.gateway);
-        let shared_prefix = first.prefix.filter(|prefix| prefix.contains(self.address));
+        let is_inside = |prefix: &Cidr| self.address.is_some_and(|it| prefix.contains(it));
+        let shared_prefix = first.prefix.filter(is_inside);
         self.prefix = self.prefix.or(shared_prefix);
     }
 }

@@ -100,12 +100,18 @@ pub struct NodeSpec {
         alias = "server"
     )]
     pub provider_server: Option<ServerName>,
+    /// The addresses to which `records` point while this node is the owner: one for each IP version.
+    /// If the host lacks one, as behind NAT, the node listens at the source address of its default route.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public_addresses: Vec<IpAddr>,
 }
 
 impl NodeSpec {
     /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
-        if self.provider_server.is_some() {
+        if !self.public_addresses.is_empty() {
+            Format::MOVE_RESULTS
+        } else if self.provider_server.is_some() {
             Format::TWO_SITES
         } else if self.https.is_empty() {
             Format::FIRST

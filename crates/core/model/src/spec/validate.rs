@@ -10,6 +10,7 @@ mod error_pages;
 pub(crate) mod findings;
 mod floating_ips;
 mod media;
+mod names;
 mod nodes;
 mod policies;
 mod probes;
@@ -30,6 +31,7 @@ pub use findings::{
     UPSTREAMS_MAX,
 };
 pub(super) use floating_ips::missing_provider;
+pub use names::is_record_name;
 pub use probes::probe_path;
 pub use sites::unreachable_announcements;
 pub use syntax::host_and_port;
@@ -47,6 +49,7 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
     nodes::check(spec, &mut findings);
     upstreams::check(spec, &mut findings);
     floating_ips::check(spec, &mut findings);
+    names::check(spec, &mut findings);
     entrances::check(spec, &mut findings);
     spares::check(spec, &mut findings);
     certificates::check(spec, &mut findings);
@@ -120,13 +123,23 @@ fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
     }
 
     for (index, ip) in spec.floating_ips.iter().enumerate() {
-        let address = |port| {
-            (
-                SocketAddr::new(ip.address, port),
-                key("floating_ip", index, &ip.name, "ports"),
-            )
-        };
-        all.extend(ip.ports.iter().copied().map(address));
+        let place = key("floating_ip", index, &ip.name, "ports");
+        all.extend(ip.socket_addresses().map(|at| (at, place.clone())));
+
+        // A spare name shares the listeners of the name that it rehearses.
+        if ip.is_name() && !ip.is_spare() {
+            let hosts: BTreeSet<_> = spec
+                .candidates(ip)
+                .flat_map(|it| &it.public_addresses)
+                .collect();
+            for host in hosts {
+                all.extend(
+                    ip.ports
+                        .iter()
+                        .map(|port| ((*host, *port).into(), place.clone())),
+                );
+            }
+        }
     }
 
     // Host names do not parse here, and `upstreams::check` compares them.

@@ -1,5 +1,9 @@
 //! Generates a readable initial specification from the options of `init`.
 
+mod name;
+
+pub(crate) use name::NameDraft;
+
 use super::service::{ServiceKind, tcp_upstreams, write_turn};
 use std::fmt::{Display, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -60,6 +64,8 @@ pub(crate) struct SpecDraft {
     /// Media address that each site's instances announce.
     pub announced: Vec<SiteValues<IpAddr>>,
     pub floating: Option<FloatingIpDraft>,
+    /// The name that takes the place of a floating IP.
+    pub name: Option<NameDraft>,
     /// URL of the Redis for room placement. Without one, placement is kept in the replicated state.
     pub redis: Option<String>,
     pub service: ServiceKind,
@@ -106,6 +112,8 @@ impl FloatingIpDraft {
 /// Why the specification cannot be generated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DraftError {
+    #[error("{0}")]
+    Name(String),
     /// A second entrance has no site.
     #[error("--second-address belongs to the second site; add another --site")]
     NoSecondSite,
@@ -205,7 +213,7 @@ impl SpecDraft {
         };
 
         let is_tcp = self.service == ServiceKind::Tcp;
-        if is_tcp && self.floating.is_none() {
+        if is_tcp && self.floating.is_none() && self.name.is_none() {
             return Err(DraftError::NoFloatingIp);
         }
         if is_tcp && (!self.https.is_empty() || self.redis.is_some()) {
@@ -244,6 +252,9 @@ impl SpecDraft {
 
         if let Some(floating) = &self.floating {
             self.check_floating(floating)?;
+        }
+        if let Some(name) = &self.name {
+            name.check(&self.sites).map_err(DraftError::Name)?;
         }
 
         if let Some(host) = self
@@ -378,6 +389,9 @@ impl SpecDraft {
                 if let Some(server) = self.server(site, number) {
                     writeln!(text, "provider_server = \"{server}\"")?;
                 }
+                if let Some(name) = self.name.as_ref().filter(|_| !is_witness) {
+                    name.write_public_addresses(text, site, number)?;
+                }
 
                 for (key, port) in PORTS {
                     let at = SocketAddr::new(*host, port);
@@ -399,6 +413,9 @@ impl SpecDraft {
         if let Some(floating) = &self.floating {
             self.write_floating(text, floating)?;
             floating.write_spare(text)?;
+        }
+        if let Some(name) = &self.name {
+            name.write(text, &self.ports(), &self.quoted_sites())?;
         }
 
         if !self.https.is_empty() {
@@ -429,6 +446,24 @@ impl SpecDraft {
         }
     }
 
+    /// Returns the lines with the ports of the floating IP.
+    fn ports(&self) -> String {
+        if self.service == ServiceKind::Tcp {
+            let mut ports = vec![SPARE_HTTP_PORT];
+            ports.extend(tcp_upstreams(&self.instances).keys());
+            format!("ports = {ports:?}      # all nodes verify the address at the first port")
+        } else if self.https.is_empty() {
+            "ports = [80]".to_owned()
+        } else {
+            "ports = [80, 443]\ntls_ports = [443]".to_owned()
+        }
+    }
+
+    fn quoted_sites(&self) -> Vec<String> {
+        let sites = self.sites.iter();
+        sites.map(|group| format!("\"{}\"", group.site)).collect()
+    }
+
     fn write_floating(&self, text: &mut String, floating: &FloatingIpDraft) -> std::fmt::Result {
         let FloatingIpDraft {
             address,
@@ -437,21 +472,8 @@ impl SpecDraft {
             ..
         } = floating;
         let interface = interface.as_ref().map_or(LOOPBACK, InterfaceName::as_str);
-        let ports = if self.service == ServiceKind::Tcp {
-            let mut ports = vec![SPARE_HTTP_PORT];
-            ports.extend(tcp_upstreams(&self.instances).keys());
-            &format!("ports = {ports:?}      # all nodes verify the address at the first port")
-        } else if self.https.is_empty() {
-            "ports = [80]"
-        } else {
-            "ports = [80, 443]\ntls_ports = [443]"
-        };
-
-        let sites: Vec<_> = self
-            .sites
-            .iter()
-            .map(|group| format!("\"{}\"", group.site))
-            .collect();
+        let ports = self.ports();
+        let sites = self.quoted_sites();
         write!(
             text,
             "\n# The address that clients use. Do not add it to any host's network configuration.\n\
@@ -563,6 +585,7 @@ mod tests {
         SpecDraft {
             cluster: ClusterName::new("meet").unwrap(),
             profile: Profile::Wan,
+            name: None,
             sites: vec![
                 group("gra=10.1.0.1,10.1.0.2"),
                 group("sbg=10.2.0.1,10.2.0.2"),

@@ -1,4 +1,4 @@
-//! Adds the managed Redis and a webhook to the hosts' folders.
+//! Adds the managed Redis, a webhook and the tables of providers to the hosts' folders.
 
 use super::error::ClusterFolderError;
 use super::folder::{ClusterFolder, PLAIN, SECRET, read, write};
@@ -13,6 +13,28 @@ const REDIS_EXAMPLE: &str = include_str!("../../../../../deploy/example/redis-tw
 const REDIS_PASSWORD: &str = "credentials/redis.password";
 const REDIS_PORT: u16 = 6_380;
 const WEBHOOK: &str = "credentials/webhook";
+
+const ABOUT_PROVIDERS: &str = "\
+# Access to the provider that moves the floating IP. Uncomment and complete this section on hosts at both sites and on the
+# witness. Any host that reaches the provider calls it for the others.
+";
+
+/// Returns a table below `[provider]` as comments, for the operator to complete.
+pub(super) fn provider_template(table: &str) -> Option<String> {
+    let keys = match table {
+        "ovh" => {
+            "# application_key = \"...\"\n# application_secret_file = \"credentials/ovh.secret\"\n\
+             # consumer_key_file = \"credentials/ovh.consumer\"\n"
+        }
+        "hetzner-robot" => "# user = \"...\"\n# password_file = \"credentials/hetzner.password\"\n",
+        "exec" => "# program = \"/etc/twinsite/route-address\"\n",
+        "dns" => "# program = \"/etc/twinsite/change-record\"\n",
+        "cloudflare" | "hetzner-cloud" => "# token_file = \"credentials/dns.token\"\n",
+        "rfc2136" => "# server = \"ns1.example.org\"\n# key_file = \"credentials/dns.key\"\n",
+        _ => return None,
+    };
+    Some(format!("\n{ABOUT_PROVIDERS}# [provider.{table}]\n{keys}"))
+}
 
 /// Returns the tables of a Redis server on the first host of the first two serving sites.
 pub(crate) fn redis_servers(spec: &ClusterSpec) -> String {
@@ -102,7 +124,7 @@ impl ClusterFolder {
     }
 
     /// Adds a table to a host's `node.toml`, unless a line there begins with `sign`.
-    fn add_table(
+    pub(super) fn add_table(
         &self,
         name: &NodeName,
         sign: &str,

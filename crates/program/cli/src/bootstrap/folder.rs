@@ -3,8 +3,10 @@
 
 use super::comments::update_text;
 use super::error::ClusterFolderError;
+use super::extras::provider_template;
 use crate::client_file::ClientFile;
 use crate::files::write_atomically;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -14,7 +16,8 @@ use std::path::{Path, PathBuf};
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::dial::DialMap;
-use twinsite_model::spec::{self, NodeSpec, ProviderKind};
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::spec::{self, NodeSpec};
 use twinsite_model::{ClusterSpec, NodeName, PersonName, Principal, Role};
 use twinsite_node_config::certificate_status::CertificateStatus;
 use twinsite_node_config::config::{TlsConfig, read_cluster_text, read_stored_cluster};
@@ -605,37 +608,17 @@ fn node_toml(
         );
     }
 
-    let uses = |kind| spec.floating_ips.iter().any(|ip| ip.provider == kind);
-    for (kind, section) in PROVIDERS.into_iter().filter(|(kind, _)| uses(*kind)) {
-        text += &format!(
-            "\n{ABOUT_PROVIDERS}# [provider.{}]\n{section}",
-            kind.as_str()
-        );
-    }
+    let called = spec
+        .floating_ips
+        .iter()
+        .filter(|ip| ip.provider.needs_calls());
+    let tables: BTreeSet<_> = called.map(FloatingIpSpec::credentials_table).collect();
+    text.extend(tables.into_iter().filter_map(provider_template));
 
     text
 }
 
 const ANNOUNCE_PORT: u16 = 7_103;
-const ABOUT_PROVIDERS: &str = "\
-# Access to the provider that moves the floating IP. Uncomment and complete this section on hosts at both sites and on the
-# witness. Any host that reaches the provider calls it for the others.
-";
-const PROVIDERS: [(ProviderKind, &str); 3] = [
-    (
-        ProviderKind::Ovh,
-        "# application_key = \"...\"\n# application_secret_file = \"credentials/ovh.secret\"\n\
-         # consumer_key_file = \"credentials/ovh.consumer\"\n",
-    ),
-    (
-        ProviderKind::HetznerRobot,
-        "# user = \"...\"\n# password_file = \"credentials/hetzner.password\"\n",
-    ),
-    (
-        ProviderKind::Exec,
-        "# program = \"/etc/twinsite/route-address\"\n",
-    ),
-];
 
 pub(super) fn folder(path: &Path) -> Result<(), ClusterFolderError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);

@@ -8,6 +8,7 @@ mod certificates_withdraw;
 pub(crate) mod folder_sync;
 pub(crate) mod maintenance;
 pub(crate) mod members;
+mod name_arguments;
 pub(crate) mod new_hosts;
 pub(crate) mod recover;
 pub(crate) mod remains;

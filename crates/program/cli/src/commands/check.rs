@@ -19,17 +19,19 @@ use findings::Findings;
 use margins::Measurements;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::timeout;
 use twinsite_floating_ip::{
-    ClientPath, ExpectedHolder, HostFinding, client_path, packets_are_not_forwarded,
-    preflight_check, preflight_check_routed,
+    AddressProviderError, ClientPath, ExpectedHolder, HostFinding, client_path, local_address,
+    packets_are_not_forwarded, preflight_check, preflight_check_routed,
 };
 use twinsite_model::spec::DnsProviderKind;
+use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::timing::Inequality;
 use twinsite_model::{FloatingIpName, InterfaceName, NodeId, Profile, Timing};
-use twinsite_node::tasks::{ProviderClients, TlsProbe, destination, may_hold};
+use twinsite_node::tasks::{Destination, ProviderClients, TlsProbe, may_hold};
 use twinsite_node_config::config::{self, HostConfig};
 use twinsite_node_config::identity::TlsCredentials;
 use twinsite_node_config::{certificate_status, live_credentials};
@@ -89,7 +91,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
             .iter()
             .filter(|ip| may_hold(&loaded, ip));
         found.warnings.extend(held.filter_map(|ip| {
-            let setting = packets_are_not_forwarded(ip.address)?;
+            let setting = packets_are_not_forwarded(ip.address?)?;
             Some(format!(
                 "floating IP `{}`: media is not forwarded to other hosts; set {setting} = 1",
                 ip.name
@@ -244,6 +246,9 @@ fn check_floating_ips(
         .filter(|ip| may_hold(loaded, ip));
 
     let found = held.flat_map(|ip| {
+        let Some(address) = ip.address else {
+            return public_address_findings(loaded, ip);
+        };
         let holder = match owners.get(ip.name.as_str()) {
             Some(owner) if *owner == loaded.me.id => ExpectedHolder::ThisHost,
             Some(_) => ExpectedHolder::AnotherHost,
@@ -251,8 +256,7 @@ fn check_floating_ips(
         };
         let mut found: Vec<_> = if ip.provider.is_routed() {
             let lacks =
-                preflight_check_routed(ip.address, loaded.node.permanent_interface(ip).as_ref())
-                    .err();
+                preflight_check_routed(address, loaded.node.permanent_interface(ip).as_ref()).err();
             lacks
                 .map(|error| HostFinding {
                     forbids: true,
@@ -264,12 +268,12 @@ fn check_floating_ips(
             loaded
                 .node
                 .interface(ip)
-                .map(|interface| preflight_check(ip.address, &interface, holder))
+                .map(|interface| preflight_check(address, &interface, holder))
                 .unwrap_or_default()
         };
 
         let path = path_finding(client_path(
-            ip.address,
+            address,
             loaded
                 .node
                 .interface(ip)
@@ -280,8 +284,25 @@ fn check_floating_ips(
         found
             .into_iter()
             .map(move |finding| (ip.name.clone(), finding))
+            .collect()
     });
     found.collect()
+}
+
+/// Finds the public addresses for which this host has no address to listen at.
+fn public_address_findings(
+    loaded: &HostConfig,
+    name: &FloatingIpSpec,
+) -> Vec<(FloatingIpName, HostFinding)> {
+    let finding = |public: &IpAddr| HostFinding {
+        forbids: true,
+        what: AddressProviderError::NoWayTo(*public).to_string(),
+    };
+    let public = loaded.me.public_addresses.iter();
+    let missing = public.filter(|public| !name.is_spare() && local_address(**public).is_none());
+    missing
+        .map(|public| (name.name.clone(), finding(public)))
+        .collect()
 }
 
 /// A missing route is only a warning, because all clients may be in the local network.
@@ -308,7 +329,7 @@ fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
     let ways = loaded.spec.floating_ips.iter().filter_map(|ip| {
         Some((
             &ip.name,
-            provider_clients.routing_api(ip.provider, destination(&loaded.spec, ip))?,
+            provider_clients.routing_api(ip.provider, Destination::of(&loaded.spec, ip, &[]))?,
         ))
     });
     let ways: Vec<_> = ways.collect();
@@ -319,12 +340,17 @@ fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
 
     crate::runtime::runtime()?.block_on(async {
         for (ip, way) in ways {
-            match timeout(RESPONSE_TIMEOUT, way.routing()).await {
-                Ok(Ok(_)) => {
-                    let findings = way
+            let read = async {
+                way.routing().await?;
+                way.warnings().await
+            };
+            match timeout(RESPONSE_TIMEOUT, read).await {
+                Ok(Ok(warnings)) => {
+                    let mut findings = way
                         .preflight_check()
                         .await
                         .unwrap_or_else(|| vec![NOT_CHECKED.to_owned()]);
+                    findings.extend(warnings);
                     found.warnings.extend(
                         findings
                             .iter()
@@ -352,12 +378,12 @@ fn acme_problems(loaded: &HostConfig) -> Vec<String> {
         return Vec::new();
     };
 
-    let missing = match acme.dns {
-        Some(DnsProviderKind::Ovh) if matches!(loaded.node.provider.ovh(), Ok(None)) => Some("ovh"),
-        Some(DnsProviderKind::Exec) if loaded.node.provider.dns().is_none() => Some("dns"),
-        _ => None,
-    };
-    let missing = missing.map(|table| {
+    // `check_providers` reports a table that is unusable.
+    let clients = ProviderClients::new(&loaded.node.provider);
+    let is_missing =
+        |service: &DnsProviderKind| clients.as_ref().is_ok_and(|it| it.dns(*service).is_none());
+    let missing = acme.dns.filter(is_missing).map(|service| {
+        let table = service.table();
         format!(
             "acme.dns: this host cannot change DNS records; add [provider.{table}] to node.toml"
         )

@@ -63,7 +63,7 @@ impl HostProbes {
             Some((
                 ip.name.clone(),
                 listen(
-                    SocketAddr::new(ip.address, *port),
+                    SocketAddr::new(ip.address?, *port),
                     ProbeCriterion::Connection,
                 ),
             ))

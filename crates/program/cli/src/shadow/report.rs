@@ -46,7 +46,7 @@ impl ShadowReporter {
         let addresses = spec
             .floating_ips
             .iter()
-            .map(|ip| (ip.name.clone(), ip.address.to_string()));
+            .map(|ip| (ip.name.clone(), ip.label()));
 
         Self {
             json,

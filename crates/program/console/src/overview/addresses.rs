@@ -4,6 +4,7 @@ use super::sources::{Fact, Severity, counted, duration};
 use serde::Serialize;
 use twinsite_api::v1;
 use twinsite_api::view::ClusterView;
+use twinsite_api::view::address_or_records;
 
 /// Lowest availability that is marked as good, in percent.
 const GOOD_AVAILABILITY_MIN: f64 = 99.9;
@@ -40,7 +41,7 @@ pub(crate) struct AddressSummary {
 pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSummary> {
     let summary = |ip: &v1::FloatingIpState| AddressSummary {
         name: ip.name.clone(),
-        address: ip.address.clone(),
+        address: address_or_records(&ip.address, &ip.records),
         revision: ip.revision,
         owner_node: ip.owner.as_ref().map(|owner| owner.node_name.clone()),
         owner_site: ip.owner.as_ref().map(|owner| owner.site.clone()),
@@ -49,10 +50,13 @@ pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSumma
         failover: failover(view, ip),
         joins: (!ip.joins.is_empty()).then(|| ip.joins.clone()),
         is_fixed: ip.fixed,
-        spare: ip
-            .spare
-            .as_ref()
-            .map(|spare| format!("{} {}", spare.address, spare.place())),
+        spare: ip.spare.as_ref().map(|spare| {
+            format!(
+                "{} {}",
+                address_or_records(&spare.address, &spare.records),
+                spare.place()
+            )
+        }),
         rehearsals: ip
             .spare
             .iter()

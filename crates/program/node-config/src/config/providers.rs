@@ -1,14 +1,17 @@
 //! `[provider.*]` in `node.toml`: the accounts with which this host calls the providers of routed
-//! addresses. Secrets are in separate files, or in the service's credentials.
+//! addresses, and DNS services. Secrets are in separate files, or in the service's credentials.
 
 use crate::config::secret;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
+use twinsite_model::spec::validate::is_host_name;
 use twinsite_providers::{
-    ExecConfig, HetznerConfig, OvhClientConfig, OvhLogin, ProviderEndpoint, SecretFile,
+    ExecConfig, HetznerConfig, OvhClientConfig, OvhLogin, ProviderEndpoint, Rfc2136Config,
+    SecretFile, TokenConfig,
 };
 
 const OVH_ENDPOINT: &str = "https://eu.api.ovh.com/1.0";
@@ -34,6 +37,9 @@ const OVH_REGIONAL_TOKENS: [(&str, &str); 4] = [
     ),
 ];
 const HETZNER_ENDPOINT: &str = "https://robot-ws.your-server.de";
+const HETZNER_CLOUD_ENDPOINT: &str = "https://api.hetzner.cloud/v1";
+const CLOUDFLARE_ENDPOINT: &str = "https://api.cloudflare.com/client/v4";
+const DNS_PORT: u16 = 53;
 
 /// The providers that this host can call.
 #[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
@@ -45,8 +51,38 @@ pub struct ProvidersConfig {
     hetzner_robot: Option<HetznerSection>,
     /// A program supplied by the operator.
     exec: Option<ExecSection>,
-    /// A program that adds and removes the TXT records of `dns-01`, for `acme.dns = "exec"`.
+    /// A program that changes DNS records: for `acme.dns = "exec"`, and for `records` with `provider = "exec"`.
     dns: Option<ExecSection>,
+    /// Cloudflare's DNS.
+    cloudflare: Option<TokenSection>,
+    /// Hetzner's DNS, through the Cloud API.
+    hetzner_cloud: Option<TokenSection>,
+    /// A name server that accepts signed updates.
+    rfc2136: Option<Rfc2136Section>,
+}
+
+/// `[provider.cloudflare]` or `[provider.hetzner-cloud]`.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct TokenSection {
+    /// File with an API token that may read and change the zone.
+    token_file: PathBuf,
+    /// Base URL of the API, instead of the service's own.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    endpoint: Option<ProviderEndpoint>,
+    /// File with the certificate authorities that verify the API's certificate, instead of the system's.
+    ca_file: Option<PathBuf>,
+}
+
+/// `[provider.rfc2136]`.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Rfc2136Section {
+    /// The zone's primary name server: a host name or an address, and a port unless that is 53.
+    server: String,
+    /// File with the TSIG key, as `tsig-keygen` or `keymgr -t` writes it.
+    key_file: PathBuf,
 }
 
 /// `[provider.ovh]`: an application with a customer's key, or a service account.
@@ -151,6 +187,13 @@ impl ProvidersConfig {
             secret(&mut hetzner.password_file);
             hetzner.ca_file.iter_mut().for_each(secret);
         }
+        for section in self.cloudflare.iter_mut().chain(&mut self.hetzner_cloud) {
+            secret(&mut section.token_file);
+            section.ca_file.iter_mut().for_each(secret);
+        }
+        if let Some(section) = &mut self.rfc2136 {
+            secret(&mut section.key_file);
+        }
         for exec in self.exec.iter_mut().chain(&mut self.dns) {
             exec.program = base.join(&exec.program);
         }
@@ -219,6 +262,68 @@ impl ProvidersConfig {
     /// Returns the configuration of the program for DNS records, if present.
     pub fn dns(&self) -> Option<ExecConfig> {
         self.dns.as_ref().map(ExecSection::config)
+    }
+
+    pub fn cloudflare(&self) -> Option<TokenConfig> {
+        Some(self.cloudflare.clone()?.into_config(CLOUDFLARE_ENDPOINT))
+    }
+
+    pub fn hetzner_cloud(&self) -> Option<TokenConfig> {
+        Some(
+            self.hetzner_cloud
+                .clone()?
+                .into_config(HETZNER_CLOUD_ENDPOINT),
+        )
+    }
+
+    /// # Errors
+    ///
+    /// A message with the remedy, if `server` is malformed.
+    pub fn rfc2136(&self) -> Result<Option<Rfc2136Config>, String> {
+        let Some(section) = &self.rfc2136 else {
+            return Ok(None);
+        };
+
+        let (host, port) =
+            name_server(&section.server).map_err(|why| format!("`server`: {why}"))?;
+        let key = SecretFile::in_file(section.key_file.clone());
+        Ok(Some(Rfc2136Config { host, port, key }))
+    }
+}
+
+/// Splits the address of a name server into its host and its port.
+///
+/// # Errors
+///
+/// A message with the remedy.
+pub fn name_server(text: &str) -> Result<(String, u16), String> {
+    if let Ok(address) = text.parse::<SocketAddr>() {
+        return Ok((address.ip().to_string(), address.port()));
+    }
+    if text.parse::<IpAddr>().is_ok() {
+        return Ok((text.to_owned(), DNS_PORT));
+    }
+
+    let (host, port) = match text.split_once(':') {
+        Some((host, port)) => (host, port.parse().ok()),
+        None => (text, Some(DNS_PORT)),
+    };
+    match port {
+        Some(port) if is_host_name(host.trim_end_matches('.')) => Ok((host.to_owned(), port)),
+        _ => Err(format!(
+            "`{}` is no name server; write it like ns1.example.org, or 192.0.2.53:5353",
+            twinsite_diagnostics::one_line(text)
+        )),
+    }
+}
+
+impl TokenSection {
+    fn into_config(self, usual_endpoint: &str) -> TokenConfig {
+        TokenConfig {
+            endpoint: self.endpoint.unwrap_or_else(|| constant(usual_endpoint)),
+            authorities: self.ca_file,
+            token: SecretFile::in_file(self.token_file),
+        }
     }
 }
 

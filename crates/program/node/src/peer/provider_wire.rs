@@ -18,6 +18,7 @@ pub(super) fn routing_to_pb(view: RoutingView) -> pb::ReportedRouting {
         by: view.by.0,
         age_ns: nanos(view.age),
         lifetime_ns: nanos(view.lifetime),
+        ttl_s: u32::try_from(view.ttl.as_secs()).unwrap_or(u32::MAX),
     }
 }
 
@@ -32,6 +33,7 @@ pub(super) fn routing(message: pb::ReportedRouting, reporter: NodeId) -> Routing
             NodeId(message.by)
         },
         age: Duration::from_nanos(message.age_ns),
+        ttl: Duration::from_secs(message.ttl_s.into()),
         lifetime: if message.lifetime_ns == 0 {
             UNSTATED_LIFETIME
         } else {

@@ -167,6 +167,7 @@ impl NodeHooks for NodeComponents {
         self.prepare_address(ip, &self.shared.node.raft.state());
         Some(floating_ip_deps::leased_deps(
             ip,
+            ip.address?,
             self.config.interface(ip),
             host,
             guard,
@@ -175,8 +176,8 @@ impl NodeHooks for NodeComponents {
     }
 
     fn reset_earlier_clients(&mut self, ip: &FloatingIpSpec, token: Token) {
-        let earlier = inherited_connections(ip, &self.shared);
-        let address = ip.address;
+        let Some(address) = ip.address else { return };
+        let earlier = inherited_connections(&ip.name, address, &self.shared);
         tokio::task::spawn_blocking(move || {
             if let Err(error) = tickle_clients(address, move || earlier(token), &|| true) {
                 tracing::warn!(

@@ -28,32 +28,24 @@ const AGAIN: Duration = Duration::from_millis(20);
 const AT_ONCE: usize = 128;
 
 /// Clients that run until dropped.
-#[derive(Debug)]
 pub struct HttpProbes {
     shared: Arc<LiveProbeState>,
     _stop: DropGuard,
 }
 
-#[derive(Debug)]
 struct LiveProbeState {
-    to: SocketAddr,
-    from: IpAddr,
+    to: Box<dyn Fn() -> Option<SocketAddr> + Send + Sync>,
     recorder: Recorder,
     tracker: Mutex<Tracker>,
 }
 
 impl HttpProbes {
-    /// Starts probing an address. Call it on a tokio runtime.
-    pub fn start(to: SocketAddr) -> Self {
-        let from = if to.is_ipv4() {
-            IpAddr::from(Ipv4Addr::UNSPECIFIED)
-        } else {
-            IpAddr::from(Ipv6Addr::UNSPECIFIED)
-        };
+    /// Starts probing. `to` returns the address for each attempt, because that of a name changes.
+    /// Call it on a tokio runtime.
+    pub fn start(to: impl Fn() -> Option<SocketAddr> + Send + Sync + 'static) -> Self {
         let tracker = Mutex::new(Tracker::new(Instant::now()));
         let shared = Arc::new(LiveProbeState {
-            to,
-            from,
+            to: Box::new(to),
             recorder: Recorder::default(),
             tracker,
         });
@@ -90,8 +82,15 @@ impl LiveProbeState {
 
     /// Makes one attempt and records a response.
     async fn attempt(&self) -> Result<(), Failure> {
+        let to = (self.to)().ok_or(Failure::Unanswered)?;
+        let from = if to.is_ipv4() {
+            IpAddr::from(Ipv4Addr::UNSPECIFIED)
+        } else {
+            IpAddr::from(Ipv6Addr::UNSPECIFIED)
+        };
+
         let sent = Instant::now();
-        let answer = get_once(self.from, self.to, IDENTITY_PATH, ATTEMPT_MAX).await?;
+        let answer = get_once(from, to, IDENTITY_PATH, ATTEMPT_MAX).await?;
         let received = Instant::now();
         self.tracker().answered(received, answer.identity.clone());
         self.recorder.answer(ResponseRecord {
@@ -273,7 +272,8 @@ mod tests {
         // Bound but not listening: connections are refused, and no other process can take the port.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let probes = HttpProbes::start(socket.local_addr().unwrap());
+        let address = socket.local_addr().ok();
+        let probes = HttpProbes::start(move || address);
         probes.begin();
 
         let deadline = Instant::now() + Duration::from_secs(20);

@@ -88,7 +88,8 @@ impl Layout {
         let tls_port = self.https.as_ref().map(|_| HTTPS_PORT);
         let first = FloatingIpSpec {
             name: self.floating_ip.clone(),
-            address: self.floating.ip(),
+            address: Some(self.floating.ip()),
+            records: Vec::new(),
             ports: std::iter::once(self.floating.port())
                 .chain(tls_port)
                 .collect(),
@@ -119,7 +120,7 @@ impl Layout {
         let second = self.second_entrance().map(|entrance| FloatingIpSpec {
             name: name("second"),
             joins: Some(first.name.clone()),
-            address: entrance.ip(),
+            address: Some(entrance.ip()),
             provider: ProviderKind::Fixed,
             node: self.entrance_node.clone(),
             interface: None,
@@ -158,6 +159,7 @@ impl Layout {
             id: node.id,
             name: node.name.clone(),
             site: node.site.clone(),
+            public_addresses: Vec::new(),
             kind: node.kind,
             peer: SocketAddr::new(node.ip, PEER_PORT),
             api: self.api(node),

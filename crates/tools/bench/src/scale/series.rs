@@ -91,7 +91,7 @@ impl Series {
             }
             Self::FloatingIps | Self::InterfaceIps => {
                 let first = spec.floating_ips[0].clone();
-                let IpAddr::V4(address) = first.address else {
+                let Some(IpAddr::V4(address)) = first.address else {
                     return;
                 };
 
@@ -99,7 +99,7 @@ impl Series {
                 // that nodes dial directly.
                 let [a, b, ..] = address.octets();
                 let ip = |n: usize| {
-                    let address = Ipv4Addr::new(a, b, 5, n as u8).into();
+                    let address = Some(Ipv4Addr::new(a, b, 5, n as u8).into());
                     Some(FloatingIpSpec {
                         name: format!("ip-{n}").parse().ok()?,
                         address,

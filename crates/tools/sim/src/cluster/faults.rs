@@ -7,6 +7,7 @@ pub(crate) mod kinds;
 pub(crate) mod layouts;
 pub(crate) mod maintenance;
 pub(crate) mod minority;
+pub(crate) mod names;
 pub(crate) mod obstacles;
 mod partial_failures;
 pub(crate) mod rehearsals;
@@ -285,6 +286,7 @@ impl SimulationRun {
         // committed meanwhile.
         self.nodes[node] = Node::new(new, self.nodes[node].machine, disk, &self.net, known);
         self.sight.take(old);
+        self.provider.replace_host(old, new);
         if let Some(redis) = &self.meetings.redis {
             redis.rename(old, new);
         }

@@ -479,10 +479,14 @@ impl Plan {
     /// Returns the time within which the cluster must converge after healing: a few leases, plus
     /// operator and probe delays.
     pub(super) fn convergence_timeout(&self) -> TrueTime {
-        match self.spec.profile {
+        let usual = match self.spec.profile {
             Profile::Lan => 10_000 * MS,
             Profile::Region | Profile::Wan => 30_000 * MS,
-        }
+        };
+
+        // A name waits this long for a lost owner to return.
+        let has_name = self.spec.names().next().is_some();
+        usual + if has_name { 10_000 * MS } else { 0 }
     }
 
     /// Describes the plan for the trace.
@@ -605,7 +609,7 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
 pub(super) fn route_at_provider(spec: &mut ClusterSpec, place: usize) {
     let ip = &mut spec.floating_ips[place];
     ip.provider = ProviderKind::Ovh;
-    ip.address = IpAddr::from([203, 0, 113, 10 + place as u8]);
+    ip.address = Some(IpAddr::from([203, 0, 113, 10 + place as u8]));
     for node in &mut spec.nodes {
         node.provider_server = ServerName::new(format!("ns-{}", node.id.0)).ok();
     }

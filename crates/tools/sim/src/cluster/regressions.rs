@@ -417,7 +417,7 @@ fn only_the_sites_of_a_routed_address_carry_it() {
     let spec = Arc::make_mut(&mut plan.spec);
     let ip = &mut spec.floating_ips[0];
     ip.provider = ProviderKind::Ovh;
-    ip.address = [203, 0, 113, 10].into();
+    ip.address = Some([203, 0, 113, 10].into());
     ip.sites = vec!["gra".parse().unwrap()];
 
     let ip = ip.name.clone();

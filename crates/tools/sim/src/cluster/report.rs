@@ -5,9 +5,10 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 149] = [
+pub(super) const COUNTED: [&str; 150] = [
     "runs with a faulty minority",
     "runs beside a run without a spare",
+    "runs about the caches of a name",
     "owners lost during a rehearsal",
     "owners that had to be left alone",
     "disconnections that were allowed",

@@ -1,7 +1,8 @@
 //! Executes one run.
 
 use super::faults::{
-    entrances, founding, layouts, maintenance, minority, rehearsals, stalled_callers, writers,
+    entrances, founding, layouts, maintenance, minority, names, rehearsals, stalled_callers,
+    writers,
 };
 use super::plan::Plan;
 use super::report::{Run, SeedReport};
@@ -16,6 +17,8 @@ use twinsite_model::DisabledRule;
 
 /// The ordinary run has a spare address if its seed leaves this remainder by four.
 const SPARE_SEED: u64 = 3;
+/// Its first floating IP is a name if the seed leaves this remainder by seven.
+const NAME_SEED: u64 = 5;
 
 impl Run {
     /// Returns the default run of a seed.
@@ -76,6 +79,7 @@ impl Run {
             writers::execute(self),
             minority::execute(self),
             rehearsals::execute(self),
+            names::execute(self),
         ];
         for report in short.into_iter().chain(further.into_iter().flatten()) {
             // A seeded bug that has a short run can appear only there.
@@ -85,12 +89,15 @@ impl Run {
             counts.extend(report.counts);
         }
 
-        let add_spare = |plan: &mut Plan| {
+        let vary = |plan: &mut Plan| {
+            if self.mistake.is_none() && self.seed % 7 == NAME_SEED {
+                plan.use_name();
+            }
             if self.mistake.is_none() && self.seed % 4 == SPARE_SEED {
                 plan.add_spare();
             }
         };
-        let mut report = self.inside(|| SimulationRun::begin_with(self, add_spare).run());
+        let mut report = self.inside(|| SimulationRun::begin_with(self, vary).run());
         for (what, times) in counts {
             *report.counts.entry(what).or_default() += times;
         }

@@ -109,12 +109,7 @@ impl SimulationRun {
         plan.disk.guesses = mistake == Some(SeededBug::DamageIsGuessedAt);
 
         let net = Net::new(plan.network_conditions);
-        let routed = plan
-            .spec
-            .floating_ips
-            .iter()
-            .filter(|ip| ip.provider.needs_calls());
-        let provider = SimProvider::new(plan.behaviour, routed.map(|ip| ip.name.clone()));
+        let provider = SimProvider::new(plan.behaviour, &plan.spec);
         let sight = ProbeModel::new(&plan.spec, provider.clone());
 
         let known: BTreeSet<_> = plan.spec.nodes.iter().map(|node| node.id).collect();

@@ -21,3 +21,4 @@ pub(crate) mod relay;
 pub(crate) mod rooms;
 pub(super) mod streams;
 pub(crate) mod writers;
+pub(crate) mod zone;

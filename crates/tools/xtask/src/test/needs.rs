@@ -7,6 +7,7 @@ use crate::prerequisites::Need::{
 };
 
 const ANSIBLE: Need = Debian("ansible-playbook", "ansible-core");
+const BIND: Need = Debian("named", "bind9");
 const BUILDAH: Need = Debian("buildah", "buildah");
 const CADDY: Need = Debian("caddy", "caddy");
 const CHROMIUM: Need = Debian("chromium", "chromium");
@@ -25,6 +26,7 @@ const HAPROXY: Need = Debian("haproxy", "haproxy");
 const IP: Need = Debian("ip", "iproute2");
 const JQ: Need = Debian("jq", "jq");
 const KEEPALIVED: Need = Debian("keepalived", "keepalived");
+const KNOT: Need = Debian("knotd", "knot");
 const NFT: Need = Debian("nft", "nftables");
 const NGINX: Need = Debian("nginx", "nginx");
 const NGINX_STREAM: Need = Debian(
@@ -66,7 +68,7 @@ const OF_CRATES: &[(&str, &[Need])] = &[
     ("twinsite-floating-ip", &[IP, NFT]),
     ("twinsite-lab", &[IP, NFT, REDIS]),
     ("twinsite-provider-simulator::provider", &[IP]),
-    ("twinsite-providers", &[PYTHON]),
+    ("twinsite-providers", &[PYTHON, BIND, KNOT]),
     (
         "twinsite-proxy::proxy",
         &[CURL, HAPROXY, NGINX, NGINX_STREAM],
@@ -88,6 +90,7 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
     ("founding::calls", &[CHROMIUM, MediaWorker]),
     ("founding::calls::entrances", &[FIREFOX]),
     ("founding::calls::firefox", &[FIREFOX]),
+    ("founding::names", &[BIND]),
     ("founding::operate", &[JQ]),
     ("founding::services", &[PYTHON]),
     (
@@ -102,6 +105,7 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
         "operation::lifecycle",
         &[IP, NFT, SCP, CURL, PEBBLE, DebianRoot],
     ),
+    ("operation::lifecycle::names", &[BIND]),
     ("operation::lifecycle::upgrade", &[PreviousPackage]),
     ("operation::monitoring::rules", &[PROMTOOL]),
     ("operation::package", &[BUILDAH, DebianRoot]),

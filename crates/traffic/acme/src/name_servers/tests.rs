@@ -1,8 +1,10 @@
 use super::*;
-use simple_dns::ResourceRecord;
-use simple_dns::rdata::{CNAME, NS, TXT};
+use simple_dns::rdata::{CNAME, NS, RData, TXT};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, ResourceRecord};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::net::UdpSocket;
+use twinsite_connector::name_servers::{RESPONSE_BYTES_MAX, resolvers};
 
 const NAME: &str = "_acme-challenge.meet.example.org";
 /// A limit that no passing test reaches.
@@ -119,8 +121,9 @@ async fn the_alias_of_a_wildcard_does_not_end_the_wait() {
 
 #[test]
 fn only_a_whole_authoritative_response_shows_that_a_record_is_missing() {
-    let is_complete =
-        |id, flags| parse(&response(id, flags, NAME, Vec::new()), 7, NAME).map(|it| it.is_complete);
+    let is_complete = |id, flags| {
+        DnsResponse::parse(&response(id, flags, NAME, Vec::new()), 7, NAME).map(|it| it.is_complete)
+    };
     assert_eq!(is_complete(7, PacketFlag::AUTHORITATIVE_ANSWER), Some(true));
     assert_eq!(
         is_complete(7, PacketFlag::AUTHORITATIVE_ANSWER | PacketFlag::TRUNCATION),
@@ -152,7 +155,7 @@ proptest::proptest! {
         response(7, PacketFlag::RECURSION_AVAILABLE, NAME, vec![ns("a.example.org"), ns("b.example.org")]),
         b"nameserver 192.0.2.1\nnameserver ::1\n".to_vec(),
     ])) {
-        let values = parse(&bytes, 7, NAME).unwrap_or_default().values;
+        let values = DnsResponse::parse(&bytes, 7, NAME).unwrap_or_default().values;
         proptest::prop_assert!(values.len() + resolvers(&String::from_utf8_lossy(&bytes)).len() <= bytes.len());
     }
 }

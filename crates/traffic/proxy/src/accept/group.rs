@@ -150,6 +150,11 @@ impl Group {
         is_bound
     }
 
+    /// Ends the lease check of connections whose address stays at this host.
+    pub(crate) fn detach_in_place(&self) {
+        self.is_detached.store(true, Ordering::Release);
+    }
+
     pub(crate) fn set_phase(&self, phase: Phase) {
         self.leaving.store(phase != Phase::Open, Ordering::Release);
         self.phase.send_replace(phase);

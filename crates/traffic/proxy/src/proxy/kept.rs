@@ -100,6 +100,24 @@ impl Proxy {
         true
     }
 
+    /// Counts the connections of a floating IP among those at the node's own addresses, which
+    /// [`Self::retire`] keeps. That suits a name, whose connections arrive at such addresses.
+    pub fn keep_in_place(&self, ip: &FloatingIpName) {
+        let floating = &mut *self.floating();
+        let Some(groups) = floating.groups.remove(ip) else {
+            return;
+        };
+
+        for group in groups.both() {
+            group.detach_in_place();
+            floating.kept.push(KeptGroup {
+                ip: None,
+                group: Arc::clone(group),
+                since: Instant::now(),
+            });
+        }
+    }
+
     /// Closes the idle connections of the addresses that left at least this long ago.
     pub fn close_kept_idle(&self, age: Duration) {
         for kept in &self.floating().kept {

@@ -16,7 +16,7 @@ fn spec() -> ClusterSpec {
     let mut spec = twinsite_model::spec::from_toml(text).unwrap();
     let mut second = spec.floating_ips[0].clone();
     second.name = "second".parse().unwrap();
-    second.address = "203.0.113.99".parse().unwrap();
+    second.address = "203.0.113.99".parse().ok();
     spec.floating_ips.truncate(1);
     spec.floating_ips.push(second);
     for site in spec.sites.iter_mut().filter(|site| !site.witness) {
@@ -325,7 +325,7 @@ fn announcements_are_ordered_across_addresses() {
 
     let moved = owned(&spec, 12, &[(far, 9), (here, 3)]);
     let after = of(&moved, silent(), answered(here, 3)).unwrap();
-    assert_eq!(after.address, spec.floating_ips[1].address);
+    assert_eq!(Some(after.address), spec.floating_ips[1].address);
     assert!(
         compare(there, &after).unwrap().address,
         "and the other one's silence does not keep it back"
@@ -356,11 +356,26 @@ fn only_a_probe_without_a_recent_quorum_may_undo_a_withdrawal() {
     let recent = spec.timing().lease / 4;
     let overdue = spec.timing().lease * 3 / 4;
 
-    assert!(may_be_withdrawn(&spec, leased, as_standby, overdue));
+    assert!(may_be_withdrawn(
+        &spec,
+        leased.unwrap(),
+        as_standby,
+        overdue
+    ));
 
     // In these cases the node must still repair a file that someone has changed.
-    assert!(!may_be_withdrawn(&spec, leased, as_standby, recent));
-    assert!(!may_be_withdrawn(&spec, leased, as_owner, overdue));
-    assert!(!may_be_withdrawn(&spec, routed, as_standby, overdue));
+    assert!(!may_be_withdrawn(
+        &spec,
+        leased.unwrap(),
+        as_standby,
+        recent
+    ));
+    assert!(!may_be_withdrawn(&spec, leased.unwrap(), as_owner, overdue));
+    assert!(!may_be_withdrawn(
+        &spec,
+        routed.unwrap(),
+        as_standby,
+        overdue
+    ));
     assert!(!may_be_withdrawn(&spec, of_site, as_standby, overdue));
 }

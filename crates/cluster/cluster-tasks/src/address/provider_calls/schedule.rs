@@ -180,6 +180,7 @@ mod tests {
             by: NodeId(1),
             age: seconds(age),
             lifetime: seconds(60),
+            ttl: Duration::ZERO,
         }
     }
 

@@ -206,6 +206,7 @@ mod tests {
                 by: NodeId(by),
                 age,
                 lifetime,
+                ttl: Duration::ZERO,
             };
 
             map.adopt(

@@ -29,6 +29,15 @@ pub(super) struct PortHistory {
 }
 
 impl PortHistory {
+    /// Returns a history that knows only which of these ports have ever answered.
+    pub(super) fn for_next_owner(&self, ports: &[u16]) -> Self {
+        let reached = self.reached.iter().filter(|port| ports.contains(port));
+        Self {
+            reached: reached.copied().collect(),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn identity(&self) -> Option<ExternalProbeResult> {
         self.identity.clone()
     }

@@ -72,7 +72,10 @@ fn start(
     ip.tls_ports = vec![443];
     ip.provider = provider;
     let prober = ExternalProber::new(Arc::clone(&owner) as _);
-    prober.configure::<TokioRuntime>(&spec, |_| is_bound_here);
+    prober.configure::<TokioRuntime>(&spec, |ip| {
+        ip.address
+            .filter(|_| !(is_bound_here && ip.provider.is_routed()))
+    });
     (prober, owner)
 }
 

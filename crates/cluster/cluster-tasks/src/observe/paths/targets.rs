@@ -6,7 +6,7 @@
 use crate::observe::sender::ProbeTarget;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{ClusterSpec, NodeId, Owner};
 
 /// The targets of one node for one address.
@@ -38,12 +38,12 @@ impl Targets {
 
         // Every candidate has a routed address bound, so its probes of it would not leave the host.
         let is_bound_here =
-            owner.is_some_and(|owner| owner.node == me) || (ip.provider.is_routed() && may_own);
+            owner.is_some_and(|owner| owner.node == me) || (ip.is_routed_address() && may_own);
 
         // Only packets from the floating IP use its own gateway, so only its holder can test that
         // way.
         let probe_target = ip.probe_target.and_then(|at| match ip.gateway {
-            Some(_) => is_bound_here.then_some(ProbeTarget::HandshakeFrom(ip.address, at)),
+            Some(_) => is_bound_here.then_some(ProbeTarget::HandshakeFrom(ip.address?, at)),
             None => may_own.then_some(ProbeTarget::Handshake(at)),
         });
         let mut targets = Self {
@@ -63,8 +63,10 @@ impl Targets {
 
         // An address without an owner cannot answer. The token makes each ownership a new target,
         // which inherits no results.
-        targets.address =
-            owner.map(|owner| ProbeTarget::Floating((ip.address, port).into(), owner.token));
+        targets.address = owner.and_then(|owner| {
+            let address = ip.main_address_at(spec.node(owner.node)?)?;
+            Some(ProbeTarget::Floating((address, port).into(), owner.token))
+        });
 
         // With a gateway of its own, the floating IP takes another way than the hosts' addresses.
         // Probes of those would say nothing about it.
@@ -73,8 +75,8 @@ impl Targets {
         }
 
         for node in spec.candidates(ip) {
-            let mut addresses = hosts.get(&node.id).into_iter().flatten().copied();
-            let Some(address) = addresses.find(|own| is_comparable(*own, ip.address)) else {
+            let own = hosts.get(&node.id).filter(|_| node.id != me);
+            let Some(address) = own.and_then(|own| compared_address(ip, node, own)) else {
                 continue;
             };
 
@@ -111,6 +113,18 @@ impl Targets {
     }
 }
 
+/// Returns the address of a candidate whose probes stand for those of the floating IP. `own` has the
+/// addresses that the candidate has reported.
+fn compared_address(ip: &FloatingIpSpec, node: &NodeSpec, own: &[IpAddr]) -> Option<IpAddr> {
+    match ip.address {
+        Some(floating) => own
+            .iter()
+            .copied()
+            .find(|own| is_comparable(*own, floating)),
+        None => ip.main_address_at(node),
+    }
+}
+
 /// Returns the probes that test the firewalls of hosts without a comparable address. On a shared
 /// network, the clients' packets arrive like those from the other nodes.
 fn private_ports(
@@ -125,7 +139,9 @@ fn private_ports(
     }
 
     let lacks_comparable_address = |own: &Vec<IpAddr>| {
-        let is_compared = |own: &IpAddr| ip.gateway.is_none() && is_comparable(*own, ip.address);
+        let is_compared = |own: &IpAddr| {
+            ip.gateway.is_none() && ip.address.is_some_and(|it| is_comparable(*own, it))
+        };
         !own.is_empty() && !own.iter().any(is_compared)
     };
     let nodes = spec

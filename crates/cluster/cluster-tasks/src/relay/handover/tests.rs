@@ -64,7 +64,7 @@ impl RelayDialer for LaggingOwner {
 async fn finish(has_late_client: bool, timeout: Duration) -> (Duration, bool) {
     let spec = include_str!("../../../../../../deploy/example/cluster.toml");
     let mut spec = twinsite_model::spec::from_toml(spec).unwrap();
-    spec.floating_ips[0].address = flow(1).address;
+    spec.floating_ips[0].address = Some(flow(1).address);
     spec.floating_ips[0].ports = vec![flow(1).tuple.port];
 
     let ip = &spec.floating_ips[0];
@@ -75,7 +75,10 @@ async fn finish(has_late_client: bool, timeout: Duration) -> (Duration, bool) {
             Arc::new(FakeKernel::default()),
             Arc::clone(&sockets) as _,
         );
-        relay.0.roles.set(ip.address, Role::Leased(Weak::new()));
+        relay
+            .0
+            .roles
+            .set(ip.address.unwrap(), Role::Leased(Weak::new()));
         relay.configure(&spec);
         *relay.0.timeout.lock() = Duration::from_hours(1);
         relay

@@ -12,7 +12,7 @@ use twinsite_model::{BootTime, DisabledRule, NodeId, Owner};
 /// Whether a node can probe an address from outside. Candidates for a routed address cannot,
 /// because they have it bound locally.
 pub(crate) fn can_probe(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
-    !ip.provider.is_routed()
+    !ip.is_routed_address()
         || view
             .spec
             .candidates(ip)
@@ -125,8 +125,16 @@ impl<'a> Observer<'a> {
     }
 
     pub(super) fn sees_owner(&self) -> bool {
-        self.owner
-            .is_some_and(|owner| self.outside.token() == Some(owner.token))
+        let (Some(owner), OutsideView::Answered { node, token }) = (self.owner, self.outside)
+        else {
+            return false;
+        };
+
+        // A spare name shares the listeners of the real name, which respond with that one's token.
+        if self.ip.is_name() && self.ip.is_spare() {
+            return *node == owner.node;
+        }
+        *token == owner.token
     }
 
     /// Returns the result of a probe of the floating IP.

@@ -18,6 +18,8 @@ pub(crate) struct PlacementMemory {
     pub(crate) service_records: BTreeMap<FloatingIpName, ServiceRecord>,
     /// For each routed address, the provider's last task that has failed.
     pub(crate) failed_tasks: BTreeMap<FloatingIpName, FailedTask>,
+    /// For each name, the nodes to which it has pointed.
+    pub(crate) names: BTreeMap<FloatingIpName, NameHistory>,
     /// The addresses that their owners should announce again.
     pub(crate) unreached: BTreeSet<FloatingIpName>,
     /// Last time at which the Redis of the meeting servers was seen to be down.
@@ -52,6 +54,23 @@ impl PlacementMemory {
     /// Clears the last notice of an address.
     pub(crate) fn clear_notice(&mut self, ip: &FloatingIpName) {
         self.last_notices.remove(ip);
+    }
+}
+
+/// The nodes to which this leader has seen a name point. That includes changes without a move, such
+/// as those of a late call.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NameHistory {
+    pub(crate) present: Option<NodeId>,
+    /// The time at which the name was first seen elsewhere, for each former node.
+    pub(crate) left_at: BTreeMap<NodeId, BootTime>,
+}
+
+impl NameHistory {
+    pub(crate) fn record(&mut self, node: NodeId, now: BootTime) {
+        if let Some(former) = self.present.replace(node).filter(|former| *former != node) {
+            self.left_at.insert(former, now);
+        }
     }
 }
 

@@ -249,6 +249,7 @@ fn concerns(
         | Cause::Withdrawn(_)
         | Cause::Stopped { .. }
         | Cause::Paused
+        | Cause::Cached { .. }
         | Cause::Vacant(_) => false,
     }
 }

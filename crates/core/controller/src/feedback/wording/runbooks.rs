@@ -31,7 +31,7 @@ pub(super) fn of(problem: &Problem) -> String {
             "certificate-expires"
         }
         Cause::NodeFault { .. } => "node-unable",
-        Cause::Vacant(_) => "not-served",
+        Cause::Vacant(_) | Cause::Cached { .. } => "not-served",
         Cause::Alarm(alarm) => alarm.as_str(),
     })
 }

@@ -17,7 +17,7 @@ fn add_entrance(spec: &mut ClusterSpec) {
     let entrance = FloatingIpSpec {
         name: second(),
         joins: Some(ip()),
-        address: "2001:db8::2".parse().unwrap(),
+        address: "2001:db8::2".parse().ok(),
         provider: ProviderKind::Fixed,
         node: "sbg-1".parse().ok(),
         sites: Vec::new(),
@@ -109,7 +109,7 @@ fn the_replacement_of_a_host_gets_its_entrance_without_a_failover() {
         // Only five ids report here, so sbg-2 stands for the new host.
         let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
         spec.floating_ips[1].node = "sbg-2".parse().ok();
-        spec.floating_ips[1].address = address.parse().unwrap();
+        spec.floating_ips[1].address = address.parse().ok();
         cluster.commit(Command::ApplySpec {
             spec: Arc::new(spec),
         });

@@ -28,7 +28,7 @@ fn rehearsed() -> Cluster {
         spec.floating_ips[0].interface = None;
         spec.floating_ips.push(FloatingIpSpec {
             name: spare(),
-            address: "198.51.100.11".parse().unwrap(),
+            address: "198.51.100.11".parse().ok(),
             spare_of: Some(ip()),
             ..spec.floating_ips[0].clone()
         });
@@ -310,7 +310,7 @@ fn rehearsals_displace_no_real_move_from_the_history() {
 fn another_address_is_rehearsed_at_once_and_a_removed_spare_leaves_no_statistics() {
     let mut cluster = rehearsed();
     let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
-    spec.floating_ips[1].address = "198.51.100.12".parse().unwrap();
+    spec.floating_ips[1].address = "198.51.100.12".parse().ok();
     take_visits(&mut cluster);
     cluster.commit(Command::ApplySpec {
         spec: spec.clone().into(),

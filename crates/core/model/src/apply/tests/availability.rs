@@ -218,7 +218,7 @@ fn a_renamed_address_waits_for_the_fence() {
     cluster.done(changed(&cluster, |spec| {
         let mut new = spec.floating_ips[0].clone();
         new.name = "other".parse().unwrap();
-        new.address = "127.0.0.99".parse().unwrap();
+        new.address = "127.0.0.99".parse().ok();
         spec.floating_ips[0].name = "renamed".parse().unwrap();
         spec.floating_ips.push(new);
     }));
@@ -238,7 +238,7 @@ fn a_renamed_address_waits_for_the_fence() {
 fn a_rollback_during_a_move_clears_the_pending_specification() {
     let mut cluster = cluster();
     let before = changed(&cluster, |_| {});
-    let moved = "127.0.0.99".parse().unwrap();
+    let moved = "127.0.0.99".parse().ok();
     cluster.done(changed(&cluster, |spec| {
         spec.floating_ips[0].address = moved;
     }));

@@ -539,7 +539,7 @@ fn a_busy_address_does_not_displace_the_last_moves_of_the_others() {
                         .zip(1..)
                         .map(|(name, n)| crate::spec::FloatingIpSpec {
                             name: name.clone(),
-                            address: [198, 18, 0, n].into(),
+                            address: Some([198, 18, 0, n].into()),
                             ..first.clone()
                         }),
                 );

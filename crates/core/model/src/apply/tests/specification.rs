@@ -36,7 +36,7 @@ fn a_held_address_is_neither_renamed_nor_changed_nor_given_away() {
     );
 
     cluster.refused(changed(&cluster, rename), &held);
-    let other = "127.0.0.99".parse().unwrap();
+    let other = "127.0.0.99".parse().ok();
     cluster.refused(
         changed(&cluster, |spec| spec.floating_ips[0].address = other),
         &held,

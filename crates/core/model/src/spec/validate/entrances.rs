@@ -56,6 +56,12 @@ fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option
             format!("`{name}` is a spare"),
             "name an address that has clients",
         ))
+    } else if first.is_name() || ip.is_name() {
+        Some((
+            "joins",
+            "a floating IP with `records` has no second entrance, and is none".to_owned(),
+            "remove it; every candidate serves at its `public_addresses` already",
+        ))
     } else if let Some(other) = &first.joins {
         Some((
             "joins",
@@ -134,7 +140,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         // Clients fall back quickly from one IP version to the other, but not reliably within one
         // version.
         let has_same_version =
-            |other: &FloatingIpSpec| other.address.is_ipv4() == ip.address.is_ipv4();
+            |other: &FloatingIpSpec| other.has_ipv4_address() == ip.has_ipv4_address();
         if !spec.other_entrances(ip).any(has_same_version) {
             continue;
         }

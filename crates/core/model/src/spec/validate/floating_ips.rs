@@ -3,7 +3,7 @@
 use super::findings::{DAY, FLOATING_IPS_MAX, Finding, Findings, SECOND, key, unique, unusable};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec, NodeSpec, OnQuorumUnknown, ProviderKind};
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     findings.count("floating_ip", spec.floating_ips.len(), 0..=FLOATING_IPS_MAX);
@@ -14,7 +14,9 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings,
     );
     unique(
-        ips().map(|(index, ip)| (ip.address, key("floating_ip", index, &ip.name, "address"))),
+        ips().filter_map(|(index, ip)| {
+            Some((ip.address?, key("floating_ip", index, &ip.name, "address")))
+        }),
         "write all its ports in one [[floating_ip]]: an address has one owner",
         findings,
     );
@@ -50,60 +52,16 @@ pub(in crate::spec) fn missing_provider(tables: &serde_json::Value) -> Option<Fi
 /// ports or sites.
 fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mut Findings) {
     let key = |field| key("floating_ip", index, &ip.name, field);
-    if let Some(why) = unusable(ip.address) {
-        findings.add(
+    match ip.address {
+        // `names::check` reports the settings that a name cannot have.
+        _ if ip.is_name() => {}
+        Some(address) => check_address(spec, index, ip, address, findings),
+        None => findings.add(
             key("address"),
-            format!("{} {why}", ip.address),
-            "write a unicast address",
-        );
+            "missing",
+            "write the floating IP, or `records` for failover by DNS",
+        ),
     }
-
-    match ip.provider {
-        ProviderKind::Loopback if !ip.address.is_loopback() => findings.add(
-            key("provider"),
-            format!(
-                "`loopback` cannot move {}, which is not an address of the loopback range",
-                ip.address
-            ),
-            "write an address of 127.0.0.0/8",
-        ),
-        ProviderKind::Netlink if ip.address.is_loopback() => findings.add(
-            key("provider"),
-            format!(
-                "{} is in the loopback range: other hosts cannot reach it",
-                ip.address
-            ),
-            "write an address of the network that the hosts share, or `provider = \"loopback\"`",
-        ),
-        provider if provider.needs_calls() && ip.address.is_loopback() => findings.add(
-            key("provider"),
-            format!(
-                "{} is an address of the loopback range: no provider routes it to a server",
-                ip.address
-            ),
-            "write the address as the provider lists it, or `provider = \"loopback\"`",
-        ),
-        _ => {}
-    }
-
-    match (ip.provider, &ip.interface) {
-        (ProviderKind::Netlink, None) => findings.add(
-            key("interface"),
-            "`netlink` needs an interface for the address, and none is named",
-            "write `interface = \"eth0\"`, with the name that `ip link` shows",
-        ),
-        (ProviderKind::Loopback, Some(interface)) => findings.add(
-            key("interface"),
-            format!("`{interface}` is set, but a `loopback` address exists on every host already"),
-            "remove it, or write `provider = \"netlink\"`",
-        ),
-        // A routed address needs no interface if the hosts' own configuration assigns the address.
-        _ => {}
-    }
-
-    check_block(spec, ip, &key("block"), findings);
-    check_gateway(spec, ip, &key("gateway"), findings);
-    check_prefix(ip, &key("prefix"), findings);
     check_probe_target(spec, ip, &key("probe_target"), findings);
 
     // Only the lease keeps two nodes from answering for an address that is not routed. Its owner
@@ -162,10 +120,89 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
     }
 }
 
+/// Checks the address, and the settings that say how it is held.
+fn check_address(
+    spec: &ClusterSpec,
+    index: usize,
+    ip: &FloatingIpSpec,
+    address: IpAddr,
+    findings: &mut Findings,
+) {
+    let key = |field| key("floating_ip", index, &ip.name, field);
+    if let Some(why) = unusable(address) {
+        findings.add(
+            key("address"),
+            format!("{} {why}", address),
+            "write a unicast address",
+        );
+    }
+
+    match ip.provider {
+        provider if provider.is_only_dns() => findings.add(
+            key("address"),
+            format!(
+                "`{}` changes DNS records, and moves no address",
+                provider.as_str()
+            ),
+            "write `records` instead, or another provider",
+        ),
+        ProviderKind::Loopback if !address.is_loopback() => findings.add(
+            key("provider"),
+            format!(
+                "`loopback` cannot move {}, which is not an address of the loopback range",
+                address
+            ),
+            "write an address of 127.0.0.0/8",
+        ),
+        ProviderKind::Netlink if address.is_loopback() => findings.add(
+            key("provider"),
+            format!(
+                "{} is in the loopback range: other hosts cannot reach it",
+                address
+            ),
+            "write an address of the network that the hosts share, or `provider = \"loopback\"`",
+        ),
+        provider if provider.needs_calls() && address.is_loopback() => findings.add(
+            key("provider"),
+            format!(
+                "{} is an address of the loopback range: no provider routes it to a server",
+                address
+            ),
+            "write the address as the provider lists it, or `provider = \"loopback\"`",
+        ),
+        _ => {}
+    }
+
+    match (ip.provider, &ip.interface) {
+        (ProviderKind::Netlink, None) => findings.add(
+            key("interface"),
+            "`netlink` needs an interface for the address, and none is named",
+            "write `interface = \"eth0\"`, with the name that `ip link` shows",
+        ),
+        (ProviderKind::Loopback, Some(interface)) => findings.add(
+            key("interface"),
+            format!("`{interface}` is set, but a `loopback` address exists on every host already"),
+            "remove it, or write `provider = \"netlink\"`",
+        ),
+        // A routed address needs no interface if the hosts' own configuration assigns the address.
+        _ => {}
+    }
+
+    check_block(spec, ip, address, &key("block"), findings);
+    check_gateway(spec, ip, address, &key("gateway"), findings);
+    check_prefix(ip, address, &key("prefix"), findings);
+}
+
 /// Checks that `block`, a network prefix, has a provider that can move it, and contains this
 /// floating IP and no other. A provider moves a block as a whole, so all its addresses have one
 /// owner.
-fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
+fn check_block(
+    spec: &ClusterSpec,
+    ip: &FloatingIpSpec,
+    address: IpAddr,
+    key: &str,
+    findings: &mut Findings,
+) {
     let Some(block) = ip.block else { return };
     if !ip.provider.needs_calls() {
         let problem = format!(
@@ -175,8 +212,8 @@ fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
         findings.add(key, problem, "remove it");
     }
 
-    if !block.contains(ip.address) {
-        let problem = format!("{} is not in `{block}`", ip.address);
+    if !block.contains(address) {
+        let problem = format!("{} is not in `{block}`", address);
         findings.add(
             key,
             problem,
@@ -187,7 +224,7 @@ fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
     let other = spec
         .floating_ips
         .iter()
-        .find(|other| other.name != ip.name && block.contains(other.address));
+        .find(|other| other.name != ip.name && other.address.is_some_and(|it| block.contains(it)));
     if let Some(other) = other {
         findings.add(
             key,
@@ -202,7 +239,13 @@ fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
 
 /// Checks that `gateway` can be the router for the replies from this floating IP. The setting is
 /// for hosts whose default route does not lead to the clients. Reports only the first problem.
-fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
+fn check_gateway(
+    spec: &ClusterSpec,
+    ip: &FloatingIpSpec,
+    address: IpAddr,
+    key: &str,
+    findings: &mut Findings,
+) {
     let Some(gateway) = ip.gateway else { return };
     let remedy = "write the address of the router in the floating IP's network";
 
@@ -212,10 +255,10 @@ fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &
             ip.provider.as_str()
         );
         findings.add(key, problem, "remove it");
-    } else if gateway.is_ipv4() != ip.address.is_ipv4() {
+    } else if gateway.is_ipv4() != address.is_ipv4() {
         findings.add(
             key,
-            format!("{gateway} and {} are of different IP versions", ip.address),
+            format!("{gateway} and {} are of different IP versions", address),
             remedy,
         );
     } else if gateway.is_unspecified()
@@ -231,7 +274,7 @@ fn check_gateway(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &
     } else if spec
         .floating_ips
         .iter()
-        .any(|other| other.address == gateway)
+        .any(|other| other.address == Some(gateway))
     {
         // A floating IP leads to a node of this cluster, and not to the network's router.
         findings.add(key, format!("{gateway} is a floating IP"), remedy);
@@ -243,13 +286,19 @@ fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findin
         return;
     };
 
+    let first_candidate = spec.candidates(ip).next();
+    let of_name = || ip.main_address_at(first_candidate?);
+    let Some(address) = ip.address.or_else(of_name) else {
+        return;
+    };
+
     let host = target.ip();
     let remedy = "write the address and TCP port of a host beyond the router";
 
-    if host.is_ipv4() != ip.address.is_ipv4() {
+    if host.is_ipv4() != address.is_ipv4() {
         findings.add(
             key,
-            format!("{host} and {} are of different IP versions", ip.address),
+            format!("{host} and {} are of different IP versions", address),
             remedy,
         );
     } else if target.port() == 0
@@ -262,13 +311,17 @@ fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findin
             format!("{target} cannot be a server beyond the router"),
             remedy,
         );
-    } else if spec.floating_ips.iter().any(|other| other.address == host) {
+    } else if spec
+        .floating_ips
+        .iter()
+        .any(|other| other.address == Some(host))
+    {
         findings.add(key, format!("{host} is a floating IP"), remedy);
     }
 }
 
 /// Checks `prefix`: the floating IP's network, whose clients the owner reaches without the gateway.
-fn check_prefix(ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
+fn check_prefix(ip: &FloatingIpSpec, address: IpAddr, key: &str, findings: &mut Findings) {
     let Some(prefix) = ip.prefix else { return };
     let remedy = "write the floating IP's network, with its length";
     if ip.gateway.is_none() {
@@ -277,8 +330,8 @@ fn check_prefix(ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
             "it has no effect without `gateway`",
             "add `gateway`, or remove it",
         );
-    } else if !prefix.contains(ip.address) {
-        findings.add(key, format!("{} is not in `{prefix}`", ip.address), remedy);
+    } else if !prefix.contains(address) {
+        findings.add(key, format!("{} is not in `{prefix}`", address), remedy);
     } else if prefix.is_everything() {
         findings.add(
             key,
@@ -362,7 +415,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         }
 
         // A candidate has the routed address itself, so its probe would never leave its host.
-        if ip.provider.is_routed() && spec.nodes.iter().all(|node| candidates.contains(&node)) {
+        if ip.is_routed_address() && spec.nodes.iter().all(|node| candidates.contains(&node)) {
             findings.add(
                 key("floating_ip", index, &ip.name, "provider"),
                 "every node carries this address itself, so none can probe it from outside",

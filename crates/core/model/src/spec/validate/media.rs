@@ -156,7 +156,7 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
         let other = spec
             .floating_ips
             .iter()
-            .find(|ip| ip.address.is_ipv4() != address.is_ipv4());
+            .find(|ip| !ip.is_name() && ip.has_ipv4_address() != address.is_ipv4());
         if let Some(ip) = other {
             findings.add(
                 place(),

@@ -124,7 +124,7 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
     let mut routed = spec
         .floating_ips
         .iter()
-        .filter(|ip| ip.provider.needs_calls());
+        .filter(|ip| ip.provider.needs_calls() && !ip.is_name() && !ip.provider.is_only_dns());
     if node.provider_server.is_none()
         && let Some(ip) =
             routed.find(|ip| spec.candidates(ip).any(|candidate| candidate.id == node.id))

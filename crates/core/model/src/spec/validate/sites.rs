@@ -78,7 +78,11 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                         format!("{address} {why}"),
                         "write the site's own address",
                     );
-                } else if let Some(ip) = spec.floating_ips.iter().find(|ip| ip.address == address) {
+                } else if let Some(ip) = spec
+                    .floating_ips
+                    .iter()
+                    .find(|ip| ip.address == Some(address))
+                {
                     let problem = format!("{address} is the floating IP `{}`", ip.name);
                     let remedy = "write the site's own address; `announce = \"floating\"` \
                                   announces the floating one";

@@ -37,7 +37,18 @@ fn problem(spec: &ClusterSpec, index: usize, spare: &FloatingIpSpec) -> Option<P
             "remove one of them",
         ));
     }
-    if first.address.is_ipv4() != spare.address.is_ipv4() {
+    if first.is_name() != spare.is_name() {
+        return Some((
+            if spare.is_name() {
+                "records"
+            } else {
+                "address"
+            },
+            format!("it moves in another way than `{name}`, so it would test another path"),
+            "give both an `address`, or give both `records`",
+        ));
+    }
+    if spare.address.is_some() && first.has_ipv4_address() != spare.has_ipv4_address() {
         return Some((
             "address",
             format!("its IP version differs from that of `{name}`, so it would test another path"),

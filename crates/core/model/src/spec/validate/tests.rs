@@ -124,7 +124,7 @@ fn unrouted_addresses_must_stop_with_their_lease() {
             let ip = &mut s.floating_ips[0];
             ip.provider = ProviderKind::Netlink;
             ip.interface = Some(InterfaceName::new("eth0.7").unwrap());
-            ip.address = "2001:db8::7".parse().unwrap();
+            ip.address = "2001:db8::7".parse().ok();
             ip.on_quorum_unknown = on_quorum_unknown;
         })
     };

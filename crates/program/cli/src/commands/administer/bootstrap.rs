@@ -3,6 +3,7 @@
 
 use super::certificates_arguments::CertifyArguments;
 use super::folder_sync::{folder_client, sync_folder};
+use super::name_arguments::NameArguments;
 use crate::bootstrap::{
     ClusterFolder, FloatingIpDraft, GeneratedFiles, Invitation, InvitationToken, ServiceKind,
     SiteValues, SpecDraft, accept, keep_copy, mode_of, redis_servers, write_atomically,
@@ -60,6 +61,12 @@ const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
     --floating-ip 198.51.100.7 --provider ovh \\
     --server gra=ns3000001.ip-203-0-113.eu \\
     --server sbg=ns3000002.ip-203-0-113.eu
+  # Two servers at different hosters, with failover by DNS
+  twinsite init --cluster wiki --service web \\
+    --site a=10.8.0.1 --site b=10.8.0.2 --witness c=10.8.0.3 \\
+    --instance a=10.8.0.1:3000 --instance b=10.8.0.2:3000 \\
+    --public a=192.0.2.10 --public b=198.51.100.10 \\
+    --dns-name wiki.example.org --dns-service cloudflare
 
 Run this command on your own machine, and then run `twinsite deploy`. Protect the folder, because
 its CA key can admit any node or user to the cluster. If you run `init` again, it updates each
@@ -88,7 +95,7 @@ pub struct InitArguments {
     #[arg(long = "announce", value_name = "SITE=IP")]
     pub announced: Vec<SiteValues<IpAddr>>,
     /// Floating IP that clients connect to
-    #[arg(long, value_name = "IP")]
+    #[arg(long, value_name = "IP", group = "entrance")]
     pub floating_ip: Option<IpAddr>,
     /// Second public address of the service, which clients use while the floating IP moves;
     /// preferably the IPv6 address of the second site's first host
@@ -117,7 +124,7 @@ pub struct InitArguments {
         long,
         value_name = "HOST,...",
         value_delimiter = ',',
-        requires = "floating_ip"
+        requires = "entrance"
     )]
     pub https: Vec<String>,
     /// Share port 443 with TURN under this host name; coturn listens at port 3478 on each
@@ -162,6 +169,8 @@ pub struct InitArguments {
     /// Cluster folder to write [default: the cluster's name, or the folder of --spec]
     #[arg(long, value_name = "FOLDER")]
     pub out: Option<PathBuf>,
+    #[command(flatten)]
+    pub name: NameArguments,
 }
 
 /// Method that moves the floating IP.
@@ -267,6 +276,7 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
     }
     let webhook = arguments.webhook_file.as_deref().map(read_webhook_url);
     let webhook = webhook.transpose()?;
+    let dns_account = arguments.name.account()?;
 
     let is_first = folder.is_new();
     if !is_first {
@@ -290,6 +300,9 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
     }
     if let Some(url) = &webhook {
         folder.add_webhook(&spec, url)?;
+    }
+    if let Some(account) = &dns_account {
+        folder.add_dns_account(&spec, account)?;
     }
 
     if is_first {
@@ -384,6 +397,7 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
         media_nodes: merged_by_site(&arguments.media_nodes),
         announced: arguments.announced.clone(),
         floating,
+        name: arguments.name.draft(),
         redis: arguments.redis.clone(),
         service: arguments.service,
         https: arguments.https.clone(),
@@ -478,11 +492,15 @@ fn print_dns_records(spec: &ClusterSpec) -> Result<(), CliError> {
         .filter(|ip| spec.other_entrances(ip).next().is_some());
     let mut records = Vec::new();
     for ip in entrances {
-        let kind = if ip.address.is_ipv4() { "A   " } else { "AAAA" };
+        let kind = if ip.has_ipv4_address() {
+            "A   "
+        } else {
+            "AAAA"
+        };
         records.extend(
             hosts
                 .iter()
-                .map(|host| format!("  {host}. {kind} {}\n", ip.address)),
+                .map(|host| format!("  {host}. {kind} {}\n", ip.label())),
         );
     }
 

@@ -48,6 +48,7 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
     if let Some(address) = arguments.second_address {
         with_entrance_at(&known, &arguments.node, address)?;
     }
+    let public_addresses = replacement_addresses(&known, &model, arguments)?;
 
     let former_ip = folder
         .former_node(&arguments.node)
@@ -58,6 +59,7 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
         Some(former)
             if arguments.address.is_none_or(|ip| ip == former.peer.ip())
                 && provider_server == former.provider_server
+                && public_addresses == former.public_addresses
                 && has_never_started(&client, former.id).await? =>
         {
             former
@@ -69,6 +71,7 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
             let new = successor(model, client.next_node_id().await?, arguments.address);
             let new = NodeSpec {
                 provider_server,
+                public_addresses,
                 ..new
             };
             put_node(&client, &new).await?;
@@ -84,6 +87,34 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
         warn_of_upstreams_at(&known, former_ip, &folder);
     }
     deliver_files(&folder, &new, arguments.listen, arguments.patience).await
+}
+
+/// Returns the public addresses of the host that replaces that of `model`.
+fn replacement_addresses(
+    known: &ClusterSpec,
+    model: &NodeSpec,
+    arguments: &ReplaceArguments,
+) -> Result<Vec<IpAddr>, CliError> {
+    if arguments.public.is_empty() {
+        // The records could otherwise point to an address that the hoster has given to a stranger.
+        let has_moved = arguments.address.is_some_and(|ip| ip != model.peer.ip());
+        if has_moved && !model.public_addresses.is_empty() {
+            return Err(CliError::Usage(
+                "--address: add --public with the addresses at which clients reach the new host"
+                    .to_owned(),
+            ));
+        }
+        return Ok(model.public_addresses.clone());
+    }
+
+    let mut wanted = known.clone();
+    for node in wanted.nodes.iter_mut().filter(|it| it.name == model.name) {
+        node.public_addresses.clone_from(&arguments.public);
+    }
+    match spec::validate::introduced(known, &wanted).first() {
+        Some(error) => Err(CliError::Usage(format!("--public: {error}"))),
+        None => Ok(arguments.public.clone()),
+    }
 }
 
 /// Names the upstreams at the address of a replaced host. Only the operator knows where they run
@@ -148,7 +179,8 @@ async fn move_entrance(
             output::line(&format!(
                 "The new host needs {} for the entrance {}. If it has another address, run this \
                  command again with --second-address before you start the host.",
-                ip.address, ip.name
+                ip.label(),
+                ip.name
             ))?;
         }
         return Ok(());
@@ -173,7 +205,7 @@ fn with_entrance_at(
     address: IpAddr,
 ) -> Result<ClusterSpec, CliError> {
     let is_meant = |ip: &&mut FloatingIpSpec| {
-        ip.node.as_ref() == Some(node) && ip.address.is_ipv6() == address.is_ipv6()
+        ip.node.as_ref() == Some(node) && ip.has_ipv4_address() == address.is_ipv4()
     };
     let mut wanted = known.clone();
     let Some(entrance) = wanted.floating_ips.iter_mut().find(is_meant) else {
@@ -182,7 +214,7 @@ fn with_entrance_at(
              the option"
         )));
     };
-    entrance.address = address;
+    entrance.address = Some(address);
 
     match spec::validate::introduced(known, &wanted).first() {
         Some(error) => Err(CliError::Usage(format!(
@@ -262,6 +294,7 @@ pub(super) async fn add_at_site(
             let new = sibling(&known, site, client.next_node_id().await?, address)?;
             let new = NodeSpec {
                 provider_server: arguments.server.clone(),
+                public_addresses: arguments.public.clone(),
                 ..new
             };
             put_node(&client, &new).await?;

@@ -5,6 +5,7 @@ use super::user::EffectiveUser;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use twinsite_floating_ip::{HostListener, HostListeners, is_local, relay_obstacle};
+use twinsite_node::tasks::local_ports;
 use twinsite_node::tasks::{may_hold, relayed_addresses, taken_ports, test_message};
 use twinsite_node_config::config::HostConfig;
 use twinsite_notify::NotificationTarget;
@@ -133,7 +134,8 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
     {
         // The running node listens on this same address, and only root can see its program name.
         let in_the_way = |listener: &HostListener| listener.program();
-        let taken = taken_ports(ip, &listeners, in_the_way).into_iter();
+        let ports = local_ports(&loaded.spec, ip, loaded.me.id);
+        let taken = taken_ports(ip, &ports, &listeners, in_the_way).into_iter();
         found
             .problems
             .extend(taken.map(|what| format!("floating IP `{}`: {what}", ip.name)));
@@ -149,14 +151,16 @@ fn entrances_without_route(loaded: &HostConfig) -> impl Iterator<Item = String> 
         .floating_ips
         .iter()
         .filter(|ip| ip.joins.is_some() && loaded.me.kind.votes());
-    probed.filter(|ip| !has_route(ip.address)).map(|ip| {
-        format!(
-            "this host has no route to {}, so it cannot watch the entrance `{}`: give it IPv{}",
-            ip.address,
-            ip.name,
-            if ip.address.is_ipv4() { 4 } else { 6 }
-        )
-    })
+    probed
+        .filter(|ip| ip.address.is_some_and(|address| !has_route(address)))
+        .map(|ip| {
+            format!(
+                "this host has no route to {}, so it cannot watch the entrance `{}`: give it IPv{}",
+                ip.label(),
+                ip.name,
+                if ip.has_ipv4_address() { 4 } else { 6 }
+            )
+        })
 }
 
 /// Queries the kernel without sending a packet.

@@ -3,10 +3,15 @@
 use crate::format;
 use serde_json::{Value, json};
 use twinsite_api::v1;
+use twinsite_api::view::address_or_records;
 
 /// Returns the lines of a spare in `status`. `obstacle` says what the rehearsals wait for.
 pub(super) fn lines(spare: &v1::Spare, obstacle: &str) -> String {
-    let mut text = format!("  spare      {} {}\n", spare.address, spare.place());
+    let mut text = format!(
+        "  spare      {} {}\n",
+        address_or_records(&spare.address, &spare.records),
+        spare.place()
+    );
     for rehearsal in &spare.rehearsals {
         let label = if rehearsal.failure.is_empty() {
             "rehearsal"
@@ -41,6 +46,7 @@ pub(crate) fn json(spare: &v1::Spare, obstacle: &str) -> Value {
     json!({
         "name": spare.name,
         "address": spare.address,
+        "records": spare.records,
         "node": spare.owner.as_ref().map(|owner| &owner.node_name),
         "moving_to": spare.operation.as_ref().map(|operation| &operation.target_name),
         "obstacle": (!obstacle.is_empty()).then_some(obstacle),

@@ -217,6 +217,7 @@ impl<'a> StatusScreen<'a> {
         json!({
             "name": ip.name,
             "address": ip.address,
+            "records": ip.records,
             "ports": ip.ports,
             "joins": (!ip.joins.is_empty()).then_some(&ip.joins),
             "fixed": ip.fixed,
@@ -423,7 +424,8 @@ impl<'a> StatusScreen<'a> {
         } else {
             format!(", second entrance to {}", ip.joins)
         };
-        let mut text = format!("{} {}{joins}\n  agreed     {owner}\n", ip.name, ip.address);
+        let address = twinsite_api::view::address_or_records(&ip.address, &ip.records);
+        let mut text = format!("{} {address}{joins}\n  agreed     {owner}\n", ip.name);
         if let Some(closure) = &ip.closure {
             let why = twinsite_diagnostics::one_line(&closure.why);
             return text

@@ -150,6 +150,9 @@ pub struct AddArguments {
     /// Address of the new host
     #[arg(long, value_name = "IP", requires = "site")]
     pub address: Option<IpAddr>,
+    /// Addresses at which clients reach the new host, for failover by DNS
+    #[arg(long, value_name = "IP,...", value_delimiter = ',', requires = "site")]
+    pub public: Vec<IpAddr>,
     /// Routing provider's name for the new host
     #[arg(long, value_name = "NAME", requires = "site")]
     pub server: Option<ServerName>,
@@ -216,6 +219,9 @@ pub struct ReplaceArguments {
     /// [default: unchanged]
     #[arg(long, value_name = "IP")]
     pub second_address: Option<IpAddr>,
+    /// Addresses at which clients reach the new host, for failover by DNS [default: unchanged]
+    #[arg(long, value_name = "IP,...", value_delimiter = ',')]
+    pub public: Vec<IpAddr>,
     /// Routing provider's name for the new host [default: unchanged]
     #[arg(long, value_name = "NAME")]
     pub server: Option<ServerName>,

@@ -94,7 +94,9 @@ async fn follow(client: &Client, ip: Option<&str>, is_quiet: bool) -> Result<Pro
         let line = match &spare.operation {
             Some(operation) => {
                 moved_at = Instant::now();
-                let moving = format!("moving {} to {}", spare.address, operation.target_name);
+                let address =
+                    twinsite_api::view::address_or_records(&spare.address, &spare.records);
+                let moving = format!("moving {address} to {}", operation.target_name);
                 if progress.obstacle.is_empty() {
                     moving
                 } else {

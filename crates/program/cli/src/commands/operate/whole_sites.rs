@@ -25,6 +25,9 @@ const ROOMS_MOVE_OVER: Duration = Duration::from_mins(1);
 /// Time allowed for a change of the primary Redis, and the interval between two attempts.
 const REDIS_TIMEOUT: Duration = Duration::from_secs(30);
 const REDIS_INTERVAL: Duration = Duration::from_millis(500);
+/// Time allowed for DNS caches to expire, and the interval between two checks.
+const CACHES_TIMEOUT: Duration = Duration::from_mins(10);
+const CACHES_INTERVAL: Duration = Duration::from_secs(1);
 /// The reason that the cluster records for each step of `--empty`.
 const REASON: &str = "its site is emptied for maintenance";
 
@@ -124,15 +127,26 @@ impl Steps<'_> {
             self.empty_upstreams(to, &leaving).await?;
         }
 
-        for ip in moving {
+        for ip in &moving {
             self.move_to(ip, to).await?;
             if ip.joins.is_some() {
                 self.open(ip).await?;
             }
         }
 
+        let names: Vec<_> = moving.iter().filter(|ip| ip.is_name()).collect();
+        for name in &names {
+            self.wait_for_caches(name, to).await?;
+        }
+
         if !moves_media {
             self.empty_upstreams(to, &leaving).await?;
+        }
+        if keeps_clients && !names.is_empty() {
+            let others = spec.nodes.iter().filter(|node| node.site != *to);
+            for node in others.filter(|node| node.kind.may_own()) {
+                self.wait_until_unused(node.id.0, began).await;
+            }
         }
 
         for ip in closing {
@@ -165,6 +179,38 @@ impl Steps<'_> {
             }
         }
 
+        Ok(())
+    }
+
+    /// Waits until no DNS cache should name a node outside the site `to`, for at most
+    /// `CACHES_TIMEOUT` or `--within`.
+    async fn wait_for_caches(
+        &mut self,
+        name: &FloatingIpSpec,
+        to: &SiteName,
+    ) -> Result<(), CliError> {
+        let spec = self.spec;
+        let reaches_others = |health: &v1::ClusterHealth| {
+            let others = spec.nodes.iter().filter(|node| node.site != *to);
+            let mut reaching = others.flat_map(|node| health.addresses_reaching(node.id.0));
+            reaching.any(|ip| ip == name.name.as_str())
+        };
+
+        let deadline = Instant::now() + self.arguments.within.0.max(CACHES_TIMEOUT);
+        let mut is_noted = false;
+        while Instant::now() < deadline {
+            // The wait must outlast an election.
+            let health = self.client.state().await.ok().and_then(|it| it.health);
+            if health.is_some_and(|health| !reaches_others(&health)) {
+                break;
+            }
+
+            if !std::mem::replace(&mut is_noted, true) {
+                let line = format!("waiting for the TTL of {}", name.label());
+                self.note(&line, json!({ "cached": name.name }))?;
+            }
+            sleep(CACHES_INTERVAL).await;
+        }
         Ok(())
     }
 
@@ -298,12 +344,16 @@ impl Steps<'_> {
 
     /// Waits until the node of a draining entrance carries no connection, or `--within` is over.
     async fn wait_for_clients(&self, ip: &FloatingIpSpec, began: Instant) -> Result<(), CliError> {
-        let Some(owner) = self.address(ip).await?.owner else {
-            return Ok(());
-        };
+        if let Some(owner) = self.address(ip).await?.owner {
+            self.wait_until_unused(owner.node, began).await;
+        }
+        Ok(())
+    }
+
+    async fn wait_until_unused(&self, node: u64, began: Instant) {
         let is_free = |member: &v1::Member| {
             let is_unused = member.carried_connections == Some(0) || member.heard == Some(false);
-            member.id == owner.node && is_unused
+            member.id == node && is_unused
         };
 
         // An older report may be from before the drain, and would not count these connections.
@@ -317,7 +367,6 @@ impl Steps<'_> {
                 break;
             }
         }
-        Ok(())
     }
 
     /// Returns the upstreams of the other sites, if this one can take their clients.

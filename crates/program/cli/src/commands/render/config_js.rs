@@ -59,7 +59,7 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
         ),
         (
             "%FLOATING_IPS%",
-            floating.map(|ip| json!(ip.address)).collect(),
+            floating.filter_map(|ip| Some(json!(ip.address?))).collect(),
         ),
         (
             "%HAS_SECOND_ENTRANCE%",

@@ -109,7 +109,13 @@ fn settings(known: &RenderInput) -> Option<Fragment> {
         return None;
     }
 
-    let any = |is: fn(&IpAddr) -> bool| known.spec.floating_ips.iter().any(|ip| is(&ip.address));
+    let any = |is: fn(&IpAddr) -> bool| {
+        known
+            .spec
+            .floating_ips
+            .iter()
+            .any(|ip| ip.address.as_ref().is_some_and(is))
+    };
     let mut text = "# Forward media from a floating IP to instances on other hosts.\n".to_owned();
     if any(IpAddr::is_ipv4) {
         text.push_str("net.ipv4.ip_forward = 1\n");

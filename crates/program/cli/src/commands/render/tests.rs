@@ -251,7 +251,7 @@ fn a_port_of_the_floating_ip_is_open_only_at_that_address() {
     assert!(rules(&known, "gra-1").contains(&left_open));
 
     known.spec.upstreams[0].proxy_protocol = Some(ProxyProtocol::V1);
-    let floating = known.spec.floating_ips[0].address;
+    let floating = known.spec.floating_ips[0].address.unwrap();
     for name in ["gra-1", "gra-meet-1"] {
         let text = rules(&known, name);
         let accepts = text.find(&format!("ip daddr {floating} tcp dport 25 accept"));

@@ -4,11 +4,12 @@
 use crate::peer::PeerClient;
 use crate::tasks::Raft;
 use crate::tasks::shared::NodeShared;
+use std::net::IpAddr;
 use twinsite_cluster_tasks::{
     ChangedConnections, ConnectionReplicator, OpenConnections, SyncTargets,
 };
 use twinsite_floating_ip::{ConnectionTuple, Flow};
-use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
+use twinsite_model::spec::ProviderKind;
 use twinsite_model::{FloatingIpName, NodeId, Token};
 use twinsite_proxy::{ConnectionChanges, Proxy};
 
@@ -35,11 +36,11 @@ pub(crate) fn replicator(
 /// Returns a lookup of the connections that were open at an address under tokens before a given
 /// one. It omits kept connections.
 pub(crate) fn inherited_connections(
-    ip: &FloatingIpSpec,
+    ip: &FloatingIpName,
+    address: IpAddr,
     shared: &NodeShared,
 ) -> impl Fn(Token) -> Vec<ConnectionTuple> + Send + Sync + use<> {
-    let address = ip.address;
-    let ip = ip.name.clone();
+    let ip = ip.clone();
     let connections = shared.connections.clone();
     let relay = shared.relay.as_ref().map(|host| host.relay.clone());
 
@@ -106,7 +107,7 @@ impl SyncTargets for Successors {
         };
         let Some(ip) = spec
             .floating_ip(ip)
-            .filter(|ip| ip.provider != ProviderKind::Loopback)
+            .filter(|ip| ip.provider != ProviderKind::Loopback && !ip.is_name())
         else {
             return Vec::new();
         };

@@ -6,15 +6,15 @@ use super::guardian_handle::GuardianHandle;
 use super::host_network::read_record;
 use super::relay::HostRelay;
 use crate::tasks::shared::NodeShared;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_cluster_tasks::{FloatingIpDeps, GuardianApi};
 use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::{
-    AddressProvider, AddressProviderError, Admission, ConnectionAcceptor, Lease, Loopback, Netlink,
-    RoutedAddress, ServePermit, TableSharing, install_rules, take_over,
+    AddressProvider, AddressProviderError, Admission, ConnectionAcceptor, Entrance, Lease,
+    Loopback, Netlink, RoutedAddress, ServePermit, TableSharing, install_rules, take_over,
 };
 use twinsite_guardian::{GuardianError, HeldAddress};
 use twinsite_model::spec::{FloatingIpSpec, OnQuorumUnknown};
@@ -26,6 +26,7 @@ use twinsite_rooms::Quorum;
 /// Returns the dependencies for the driver of an address that the owner adds to `interface` itself.
 pub(crate) fn leased_deps(
     spec: &FloatingIpSpec,
+    address: IpAddr,
     interface: Option<InterfaceName>,
     host: &HostRelay,
     guardian: &GuardianHandle,
@@ -50,10 +51,10 @@ pub(crate) fn leased_deps(
         Some(interface) => {
             // `earlier` looks up the connections that were open at earlier owners, and are lost
             // now. The provider makes their clients reconnect when it takes the address.
-            let earlier = connections::inherited_connections(spec, shared);
+            let earlier = connections::inherited_connections(&spec.name, address, shared);
             Arc::new(Netlink::new(
                 &spec.name,
-                spec.address,
+                address,
                 interface,
                 &spec.ports,
                 new_acceptor,
@@ -61,7 +62,7 @@ pub(crate) fn leased_deps(
             ))
         }
         // A loopback address needs no interface: listening on it is enough.
-        None => Arc::new(Loopback::new(spec.address, &spec.ports, new_acceptor)),
+        None => Arc::new(Loopback::new(address, &spec.ports, new_acceptor)),
     };
 
     FloatingIpDeps {
@@ -72,7 +73,7 @@ pub(crate) fn leased_deps(
     }
 }
 
-/// Returns the dependencies for an address that a hosting provider routes, and starts its
+/// Returns the dependencies for an address that a hosting provider routes, or for a name, and starts its
 /// listeners. The node serves arriving traffic as far as `admission` allows, whether or not it is
 /// the owner.
 ///
@@ -114,11 +115,14 @@ pub(crate) fn routed_deps(
         admission(view.borrow().quorum, policy)
     };
 
+    let entrance = match spec.address {
+        Some(address) => Entrance::Shared { address, interface },
+        None => own_entrance(shared),
+    };
     let provider = RoutedAddress::start(
         &spec.name,
-        spec.address,
-        &spec.ports,
-        interface,
+        entrance,
+        spec.listening_ports(),
         new_acceptor,
         admission,
     );
@@ -130,6 +134,18 @@ pub(crate) fn routed_deps(
         // The guardian removes an address from the interface named here. A routed one must stay.
         interface: None,
     }
+}
+
+/// Returns the entrance of a name: this node's public addresses in the newest specification.
+fn own_entrance(shared: &NodeShared) -> Entrance {
+    let raft = shared.node.raft.clone();
+    let me = shared.node.me;
+    Entrance::Own(Box::new(move || {
+        let state = raft.state();
+        let node = state.spec.as_ref().and_then(|spec| spec.node(me));
+        node.map(|node| node.public_addresses.clone())
+            .unwrap_or_default()
+    }))
 }
 
 /// Decides which connections a node serves at a routed address. See
@@ -153,9 +169,11 @@ fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
 pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderError> {
     let record = read_record(&loaded.node.data);
     let is_managed = |ip: &FloatingIpSpec| {
-        record
-            .as_ref()
-            .is_none_or(|record| record.iter().any(|(_, address)| *address == ip.address))
+        record.as_ref().is_none_or(|record| {
+            record
+                .iter()
+                .any(|(_, address)| Some(*address) == ip.address)
+        })
     };
 
     for ip in loaded
@@ -164,8 +182,8 @@ pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderErr
         .iter()
         .filter(|ip| may_hold(loaded, ip) && is_managed(ip))
     {
-        if let Some(interface) = loaded.node.interface(ip) {
-            take_over(&ip.name, ip.address, &interface)?;
+        if let Some((address, interface)) = ip.address.zip(loaded.node.interface(ip)) {
+            take_over(&ip.name, address, &interface)?;
         }
     }
     Ok(())
@@ -174,7 +192,7 @@ pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderErr
 /// Installs the rules for an address in the background, so that a takeover need not create them.
 pub(crate) fn prepare_address(ip: &FloatingIpSpec, interface: InterfaceName, format: Format) {
     let name = ip.name.clone();
-    let address = ip.address;
+    let Some(address) = ip.address else { return };
 
     // Before this format, the host may return to a version that would leave shared tables in the
     // blocked state.

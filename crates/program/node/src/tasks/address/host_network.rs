@@ -4,6 +4,7 @@
 //! The kernel does not show which node has created a rule, and several clusters may share a host.
 //! So the node records its addresses in its data directory, and removes only their rules.
 
+use super::listening::local_ports;
 use super::preflight::eligible_ips;
 use crate::tasks::exclusions::is_removed;
 use crate::tasks::shared::NodeShared;
@@ -121,11 +122,15 @@ impl NetworkReconciler {
     /// Tells the guardian at which ports clients must wait if this node dies. A client that has
     /// another entrance is better off with a refusal.
     async fn record_waiting_ports(&self, spec: &ClusterSpec, me: Option<NodeId>) {
-        let eligible = me.into_iter().flat_map(|me| eligible_ips(spec, me));
-        let ports: Vec<_> = eligible
-            .filter(|ip| ip.provider.needs_calls() && spec.other_entrances(ip).next().is_none())
-            .flat_map(|ip| ip.ports.iter().map(|port| (ip.address, *port).into()))
-            .collect();
+        let waits = |ip: &&FloatingIpSpec| {
+            ip.provider.needs_calls() && spec.other_entrances(ip).next().is_none()
+        };
+        let ports_of = |me| {
+            eligible_ips(spec, me)
+                .filter(waits)
+                .flat_map(move |ip| local_ports(spec, ip, me))
+        };
+        let ports: Vec<_> = me.into_iter().flat_map(ports_of).collect();
 
         let data = self.config.data.clone();
         let record = move || twinsite_guardian::record_waiting_ports(&data, &ports);
@@ -138,7 +143,8 @@ impl NetworkReconciler {
     /// kernel would otherwise refuse this host's own connections to it.
     fn remove_excluded(&mut self, spec: &ClusterSpec, shared: &NodeShared) {
         for ip in &spec.floating_ips {
-            let Some(interface) = self.config.permanent_interface(ip) else {
+            let Some((address, interface)) = ip.address.zip(self.config.permanent_interface(ip))
+            else {
                 continue;
             };
 
@@ -146,7 +152,7 @@ impl NetworkReconciler {
                 self.served.insert(ip.name.clone());
             } else if spec.candidates(ip).all(|node| node.id != shared.node.me)
                 && self.served.remove(&ip.name)
-                && let Err(error) = remove_routed(ip.address, &interface)
+                && let Err(error) = remove_routed(address, &interface)
             {
                 tracing::warn!(
                     ip = %ip.name,
@@ -164,7 +170,7 @@ impl NetworkReconciler {
         self.routes.clear();
 
         for ip in eligible {
-            let address = ip.address;
+            let Some(address) = ip.address else { continue };
             let interface = self.config.interface(ip);
 
             // No rule may block a routed address. It may have some from a version that kept no

@@ -177,7 +177,8 @@ fn roles(shared: &NodeShared, is_starting: bool) -> Roles {
             token: owner.map(|owner| owner.token),
         };
         let is_retaking = is_starting && is_named && !is_owner;
-        (!is_retaking).then(|| ((ip.name.clone(), ip.address), role))
+        let address = ip.main_address_at(spec.node(node.me)?)?;
+        (!is_retaking).then(|| ((ip.name.clone(), address), role))
     });
     roles.collect()
 }

@@ -8,6 +8,7 @@ mod traffic;
 pub(crate) use sender::KernelProbeSender;
 pub(crate) use traffic::LastTraffic;
 
+use super::listening::local_ports;
 use crate::tasks::shared::NodeShared;
 use host_load::HostLoad;
 use std::collections::BTreeSet;
@@ -17,7 +18,7 @@ use std::time::Instant;
 use traffic::TrafficMeter;
 use twinsite_cluster_tasks::{HostNetwork, HostSurvey};
 use twinsite_floating_ip::{
-    ClientPath, NetworkReading, host_networks, is_beyond_router, public_addresses,
+    ClientPath, NetworkReading, host_networks, is_beyond_router, local_address, public_addresses,
 };
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{ClusterSpec, InterfaceName, NodeId};
@@ -48,12 +49,20 @@ impl KernelNetwork {
             let configured = node.http.iter().chain([&node.peer]).map(SocketAddr::ip);
             configured.chain(public.of(node.id)).collect::<Vec<_>>()
         };
-        let floating = spec.floating_ips.iter().map(|ip| ip.address);
+        let floating = spec.floating_ips.iter().filter_map(|ip| ip.address);
         spec.nodes
             .iter()
             .flat_map(of_node)
             .chain(floating)
+            .chain(spec.public_addresses())
             .collect()
+    }
+
+    /// Returns the local address of a name's probes.
+    fn main_address(&self, name: &FloatingIpSpec) -> Option<IpAddr> {
+        let state = self.shared.node.raft.state();
+        let public = name.main_address_at(state.spec.as_ref()?.node(self.shared.node.me)?)?;
+        Some(local_address(public).unwrap_or(public))
     }
 
     /// Returns the times of the last traffic. They change too often to be in `PathObservations`.
@@ -135,12 +144,20 @@ impl HostNetwork for KernelNetwork {
             } else {
                 self.config.interface(ip)
             };
-            reading.client_path(ip.address, interface.as_ref().map(InterfaceName::as_str))
+            let Some(address) = ip.address.or_else(|| self.main_address(ip)) else {
+                return ClientPath::Unknown;
+            };
+            reading.client_path(address, interface.as_ref().map(InterfaceName::as_str))
         };
         ips.iter().map(read).collect()
     }
 
-    fn measure_traffic(&mut self, ports: &BTreeSet<SocketAddr>) {
-        self.traffic.measure(ports, Instant::now());
+    fn measure_traffic(&mut self, ips: &[&FloatingIpSpec]) {
+        let state = self.shared.node.raft.state();
+        let Some(spec) = &state.spec else { return };
+        let ports = ips
+            .iter()
+            .flat_map(|ip| local_ports(spec, ip, self.shared.node.me));
+        self.traffic.measure(&ports.collect(), Instant::now());
     }
 }

@@ -2,8 +2,9 @@
 //! files and query the kernel; they bind no port and send no packet. So they can run continuously,
 //! and the leader has the result before a failover.
 
+use super::listening::local_ports;
 use crate::tasks::shared::NodeShared;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,7 +134,7 @@ impl Preflight {
         });
         let mut found = PreflightFailures::new();
         for ip in eligible_ips(spec, self.shared.node.me) {
-            if let Some(why) = self.obstacle(ip, &listeners) {
+            if let Some(why) = self.obstacle(spec, ip, &listeners) {
                 found.insert(ip.name.clone(), why);
             }
         }
@@ -142,7 +143,12 @@ impl Preflight {
     }
 
     /// Returns why this node could not serve an address. One that it serves now has no obstacle.
-    fn obstacle(&mut self, ip: &FloatingIpSpec, listeners: &HostListeners) -> Option<String> {
+    fn obstacle(
+        &mut self,
+        spec: &ClusterSpec,
+        ip: &FloatingIpSpec,
+        listeners: &HostListeners,
+    ) -> Option<String> {
         let seen = self
             .shared
             .node
@@ -156,11 +162,12 @@ impl Preflight {
         }
 
         let mut reasons = Vec::new();
-        if let Some(interface) = self.config.interface(ip) {
-            reasons.extend(obstacle(ip.address, &interface));
+        if let Some((address, interface)) = ip.address.zip(self.config.interface(ip)) {
+            reasons.extend(obstacle(address, &interface));
         }
 
-        let taken = taken_ports(ip, listeners, |listener| self.programs.of(listener));
+        let ports = local_ports(spec, ip, self.shared.node.me);
+        let taken = taken_ports(ip, &ports, listeners, |listener| self.programs.of(listener));
         let nothing_taken = taken.is_empty();
         reasons.extend(taken);
 
@@ -187,11 +194,11 @@ pub(crate) fn eligible_ips(
 /// Returns one line with the remedy for each port of an address on which another program listens.
 pub fn taken_ports(
     ip: &FloatingIpSpec,
+    local_ports: &[SocketAddr],
     listeners: &HostListeners,
     mut program_of: impl FnMut(&HostListener) -> Option<Program>,
 ) -> Vec<String> {
-    let taken = |port: &u16| {
-        let address = SocketAddr::new(ip.address, *port);
+    let taken = |address: SocketAddr| {
         listeners.in_the_way(address).find_map(|listener| {
             let is_exact = listener.address == address;
             if is_exact && ip.provider == ProviderKind::Loopback {
@@ -205,7 +212,12 @@ pub fn taken_ports(
             (!(is_exact && is_node)).then(|| taken_port(listener.address, program.as_ref()))
         })
     };
-    ip.ports.iter().filter_map(taken).collect()
+    let mut lines: Vec<_> = local_ports.iter().copied().filter_map(taken).collect();
+
+    // One listener may be in the way at both IP versions.
+    let mut seen = BTreeSet::new();
+    lines.retain(|line| seen.insert(line.clone()));
+    lines
 }
 
 /// Whether the program is this process or another twinsite process.
@@ -272,7 +284,7 @@ mod tests {
         let ip = spec.floating_ips[0].clone();
         FloatingIpSpec {
             provider,
-            address: at.ip(),
+            address: Some(at.ip()),
             ports: vec![at.port()],
             ..ip
         }
@@ -294,19 +306,29 @@ mod tests {
         };
 
         for provider in [ProviderKind::Netlink, ProviderKind::Loopback] {
-            let problems = taken_ports(&address(provider, at), &listeners, nginx);
+            let problems = taken_ports(&address(provider, at), &[at], &listeners, nginx);
             assert!(
                 problems.len() == 1 && problems[0].contains("`nginx` listens at 0.0.0.0:"),
                 "{problems:?}"
             );
         }
 
-        let hidden = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);
+        let hidden = taken_ports(
+            &address(ProviderKind::Netlink, at),
+            &[at],
+            &listeners,
+            |_| None,
+        );
         assert!(hidden[0].contains("`ss -ltnp"), "{hidden:?}");
 
         // A child process of another test may briefly share the socket, so a drop would not end it.
         rustix::net::shutdown(&other, rustix::net::Shutdown::Read).unwrap();
-        let closed = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);
+        let closed = taken_ports(
+            &address(ProviderKind::Netlink, at),
+            &[at],
+            &listeners,
+            |_| None,
+        );
         assert!(
             closed.is_empty(),
             "it has closed since the list was read: {closed:?}"
@@ -314,6 +336,7 @@ mod tests {
         assert!(
             taken_ports(
                 &address(ProviderKind::Netlink, at),
+                &[at],
                 &HostListeners::read().unwrap(),
                 nginx
             )
@@ -331,7 +354,9 @@ mod tests {
                 id: 7,
                 name: name.to_owned(),
             };
-            taken_ports(&ip, &listeners, |_| Some(program.clone()))
+            taken_ports(&ip, &[held.local_addr().unwrap()], &listeners, |_| {
+                Some(program.clone())
+            })
         };
         assert!(named("twinsite").is_empty());
         assert_eq!(named("nginx").len(), 1);

@@ -1,10 +1,11 @@
 //! Clients of the providers for which this host has credentials.
 
+use super::providers::Destination;
 use std::sync::Arc;
-use twinsite_model::spec::ProviderKind;
+use twinsite_model::spec::{DnsProviderKind, ProviderKind};
 use twinsite_node_config::config::ProvidersConfig;
 use twinsite_providers::{
-    ExecClient, HetznerRobot, OvhClient, RequestBudgets, RouteTargets, RoutedApi, TlsSetupError,
+    DnsClient, ExecClient, HetznerRobot, OvhClient, RequestBudgets, RoutedApi, TlsSetupError,
 };
 
 /// API clients of the providers for which this host has credentials.
@@ -13,7 +14,8 @@ pub struct ProviderClients {
     pub(crate) ovh: Option<OvhClient>,
     pub(crate) hetzner_robot: Option<HetznerRobot>,
     pub(crate) exec: Option<ExecClient>,
-    pub(crate) dns: Option<ExecClient>,
+    /// The clients of DNS services.
+    pub(crate) dns: Vec<(DnsProviderKind, DnsClient)>,
     pub(crate) budgets: RequestBudgets,
 }
 
@@ -37,34 +39,66 @@ impl ProviderClients {
             |provider| move |error: TlsSetupError| problem(provider, error.to_string());
         let ovh = config.ovh().map_err(|why| problem("ovh", why))?;
         let budgets = RequestBudgets::default();
+        let ovh = ovh
+            .map(|ovh| OvhClient::new(ovh, &budgets))
+            .transpose()
+            .map_err(map_tls_error("ovh"))?;
+
+        let mut dns = Vec::new();
+        if let Some(ovh) = &ovh {
+            dns.push((DnsProviderKind::Ovh, ovh.dns()));
+        }
+        if let Some(program) = config.dns() {
+            dns.push((DnsProviderKind::Exec, ExecClient::new(program).dns()));
+        }
+        if let Some(account) = config.cloudflare() {
+            let client =
+                DnsClient::cloudflare(account, &budgets).map_err(map_tls_error("cloudflare"))?;
+            dns.push((DnsProviderKind::Cloudflare, client));
+        }
+        if let Some(account) = config.hetzner_cloud() {
+            let client = DnsClient::hetzner_cloud(account, &budgets)
+                .map_err(map_tls_error("hetzner-cloud"))?;
+            dns.push((DnsProviderKind::HetznerCloud, client));
+        }
+        if let Some(server) = config.rfc2136().map_err(|why| problem("rfc2136", why))? {
+            dns.push((DnsProviderKind::Rfc2136, DnsClient::rfc2136(server)));
+        }
+
         Ok(Self {
-            ovh: ovh
-                .map(|ovh| OvhClient::new(ovh, &budgets))
-                .transpose()
-                .map_err(map_tls_error("ovh"))?,
+            ovh,
             hetzner_robot: config
                 .hetzner_robot()
                 .map(|robot| HetznerRobot::new(robot, &budgets))
                 .transpose()
                 .map_err(map_tls_error("hetzner-robot"))?,
             exec: config.exec().map(ExecClient::new),
-            dns: config.dns().map(ExecClient::new),
+            dns,
             budgets,
         })
     }
 
-    /// Returns the routing API for an address; `None` without credentials, or if no provider routes
-    /// the address.
+    /// Returns the client of a DNS service; `None` without credentials.
+    pub fn dns(&self, service: DnsProviderKind) -> Option<&DnsClient> {
+        let (_, client) = self.dns.iter().find(|(kind, _)| *kind == service)?;
+        Some(client)
+    }
+
+    /// Returns the routing API for a floating IP; `None` without credentials, or if no provider
+    /// routes it.
     pub fn routing_api(
         &self,
         provider: ProviderKind,
-        to: RouteTargets,
+        to: Destination,
     ) -> Option<Arc<dyn RoutedApi>> {
-        match provider {
-            ProviderKind::Loopback | ProviderKind::Netlink | ProviderKind::Fixed => None,
-            ProviderKind::Ovh => self.ovh.as_ref().map(|ovh| ovh.route(to)),
-            ProviderKind::HetznerRobot => self.hetzner_robot.as_ref().map(|robot| robot.route(to)),
-            ProviderKind::Exec => self.exec.as_ref().map(|exec| exec.route(to)),
+        match (to, provider) {
+            (Destination::Name(to), _) => Some(self.dns(provider.dns_service()?)?.route(to)),
+            (Destination::Address(to), ProviderKind::Ovh) => Some(self.ovh.as_ref()?.route(to)),
+            (Destination::Address(to), ProviderKind::HetznerRobot) => {
+                Some(self.hetzner_robot.as_ref()?.route(to))
+            }
+            (Destination::Address(to), ProviderKind::Exec) => Some(self.exec.as_ref()?.route(to)),
+            (Destination::Address(_), _) => None,
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::tasks::shared::Context;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -17,7 +18,7 @@ use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{
     BootTime, ClusterSpec, FloatingIpName, ProviderCall, ProviderCallId, WallTime,
 };
-use twinsite_providers::{NodeServer, RouteTargets, RoutedApi, RoutedError, Routing};
+use twinsite_providers::{NameTargets, NodeServer, RouteTargets, RoutedApi, RoutedError, Routing};
 
 /// Interval for repeating a preflight check that has failed.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(1);
@@ -26,22 +27,42 @@ const RECHECK_INTERVAL: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
 
-/// Returns an address with the servers that it may be routed to.
-pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> RouteTargets {
-    let servers = spec.nodes.iter().filter_map(|node| {
-        Some(NodeServer {
-            node: node.id,
-            name: node.name.clone(),
-            server: node.provider_server.clone()?,
-            is_candidate: spec.candidates(ip).any(|candidate| candidate.id == node.id),
+/// A floating IP, and the hosts that its provider may send the clients to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Destination {
+    Address(RouteTargets),
+    Name(NameTargets),
+}
+
+impl Destination {
+    /// `former_addresses` has the public addresses that nodes no longer have.
+    pub fn of(spec: &ClusterSpec, ip: &FloatingIpSpec, former_addresses: &[IpAddr]) -> Self {
+        let Some(address) = ip.address else {
+            return Self::Name(NameTargets::of(spec, ip, former_addresses));
+        };
+
+        let servers = spec.nodes.iter().filter_map(|node| {
+            Some(NodeServer {
+                node: node.id,
+                name: node.name.clone(),
+                server: node.provider_server.clone()?,
+                is_candidate: spec.candidates(ip).any(|candidate| candidate.id == node.id),
+            })
+        });
+        Self::Address(RouteTargets {
+            ip: ip.name.clone(),
+            address,
+            block: ip.block,
+            is_spare: ip.is_spare(),
+            servers: servers.collect(),
         })
-    });
-    RouteTargets {
-        ip: ip.name.clone(),
-        address: ip.address,
-        block: ip.block,
-        is_spare: ip.is_spare(),
-        servers: servers.collect(),
+    }
+
+    const fn is_spare(&self) -> bool {
+        match self {
+            Self::Address(to) => to.is_spare,
+            Self::Name(to) => to.is_spare,
+        }
     }
 }
 
@@ -79,12 +100,16 @@ impl ProviderCallRunners {
             }
         }
 
+        let state = node.raft.state();
         for ip in spec
             .floating_ips
             .iter()
             .filter(|ip| ip.provider.needs_calls())
         {
-            let target = Some((ip.provider, destination(spec, ip)));
+            let target = Some((
+                ip.provider,
+                Destination::of(spec, ip, &state.former_public_addresses),
+            ));
             let make = |(provider, to)| self.provider_clients.routing_api(provider, to);
             if let Some(provider_api) = self.apis.get(&ip.name) {
                 provider_api.retarget(target, make);
@@ -211,7 +236,7 @@ struct SwappableRoutedApi {
 
 #[derive(Default)]
 struct ProviderBinding {
-    to: Option<(ProviderKind, RouteTargets)>,
+    to: Option<(ProviderKind, Destination)>,
     api: Option<Arc<dyn RoutedApi>>,
 }
 
@@ -220,8 +245,8 @@ impl SwappableRoutedApi {
     /// are kept.
     fn retarget(
         &self,
-        to: Option<(ProviderKind, RouteTargets)>,
-        make: impl FnOnce((ProviderKind, RouteTargets)) -> Option<Arc<dyn RoutedApi>>,
+        to: Option<(ProviderKind, Destination)>,
+        make: impl FnOnce((ProviderKind, Destination)) -> Option<Arc<dyn RoutedApi>>,
     ) {
         let mut binding = self.binding.lock();
         if binding.to != to {
@@ -233,7 +258,7 @@ impl SwappableRoutedApi {
 
     fn is_for_spare(&self) -> bool {
         let binding = self.binding.lock();
-        binding.to.as_ref().is_some_and(|(_, to)| to.is_spare)
+        binding.to.as_ref().is_some_and(|(_, to)| to.is_spare())
     }
 
     fn api(&self) -> Option<Arc<dyn RoutedApi>> {
@@ -279,6 +304,10 @@ impl RoutedApi for SwappableRoutedApi {
         self.api()?.credentials_modified()
     }
 
+    fn ttl(&self) -> Duration {
+        self.api().map_or(Duration::ZERO, |api| api.ttl())
+    }
+
     fn task_failure(&self) -> Option<String> {
         self.api()?.task_failure()
     }
@@ -307,7 +336,9 @@ mod tests {
     #[test]
     fn an_address_may_go_to_every_server_that_is_named() {
         let spec = spec();
-        let to = destination(&spec, &spec.floating_ips[0]);
+        let Destination::Address(to) = Destination::of(&spec, &spec.floating_ips[0], &[]) else {
+            panic!("it is no name")
+        };
         let servers: Vec<_> = to
             .servers
             .iter()
@@ -330,7 +361,7 @@ mod tests {
         let to = || {
             Some((
                 ProviderKind::Exec,
-                destination(&spec, &spec.floating_ips[0]),
+                Destination::of(&spec, &spec.floating_ips[0], &[]),
             ))
         };
         let make = |(provider, to)| provider_clients.routing_api(provider, to);
@@ -344,7 +375,9 @@ mod tests {
         );
 
         let mut other = to();
-        other.as_mut().unwrap().1.servers.pop();
+        if let Some((_, Destination::Address(to))) = &mut other {
+            to.servers.pop();
+        }
         provider_api.retarget(other, make);
         assert!(!Arc::ptr_eq(&first, &provider_api.api().unwrap()));
 
@@ -353,7 +386,10 @@ mod tests {
         let without = ProviderClients::default();
         assert!(
             without
-                .routing_api(ProviderKind::Ovh, destination(&spec, &spec.floating_ips[0]))
+                .routing_api(
+                    ProviderKind::Ovh,
+                    Destination::of(&spec, &spec.floating_ips[0], &[])
+                )
                 .is_none()
         );
     }

@@ -9,6 +9,7 @@ mod dialer;
 mod kernel;
 
 use super::floating_ip_deps::may_hold;
+use super::listening::local_ports;
 use crate::peer::relay_stream;
 use crate::tasks::servers::incoming::AdmittedConnection;
 use crate::tasks::shared::NodeShared;
@@ -17,7 +18,7 @@ use dialer::{PeerDialer, prefer_latency};
 use kernel::{HostKernel, ProxySockets};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -30,6 +31,7 @@ use twinsite_consensus::TokioRuntime;
 use twinsite_controller::FaultKind;
 use twinsite_floating_ip::{HandshakeHold, IceCheckReader, boot_now};
 use twinsite_membership::{CheckedStream, credential};
+use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, Reason, State};
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::live_credentials::LiveCredentials;
@@ -50,6 +52,8 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_millis(800);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest time for which new clients wait for the listeners of a successor.
 const HOLD_MAX: Duration = Duration::from_secs(15);
+/// Time without a new connection after which the clients of a name count as gone.
+const STALE_CLIENT_PAUSE: Duration = Duration::from_secs(10);
 
 /// Clones share the relay.
 #[derive(Clone)]
@@ -82,7 +86,7 @@ pub fn relayed_addresses(loaded: &HostConfig) -> impl Iterator<Item = IpAddr> {
     };
     ips.iter()
         .filter(|ip| !ip.is_spare() && can_keep(ip) && may_hold(loaded, ip))
-        .map(|ip| ip.address)
+        .filter_map(|ip| ip.address)
 }
 
 /// Returns the addresses that `switchover --close` has moved to another node, and the closed
@@ -218,12 +222,31 @@ impl HostRelay {
 
     /// Returns the number of connections that a reboot of this host would close, apart from those
     /// that it serves as an owner.
-    pub(crate) fn carried(&self) -> u32 {
-        let own = u32::try_from(self.relay.carried()).unwrap_or(u32::MAX);
+    pub(crate) fn carried(&self, state: &State) -> u32 {
+        let is_elsewhere =
+            |ip: &&FloatingIpSpec| state.owner(&ip.name).is_some_and(|it| it.node != self.me);
+        let names = state.spec.iter().flat_map(|spec| spec.names());
+        let at_names = names
+            .filter(is_elsewhere)
+            .map(|ip| self.stale_clients(&ip.name));
+
+        let relayed = u32::try_from(self.relay.carried()).unwrap_or(u32::MAX);
+        let own = at_names.fold(relayed, u32::saturating_add);
         self.predecessors
             .lock()
             .values()
             .fold(own, |sum, count| sum.saturating_add(*count))
+    }
+
+    /// Counts the clients of a name that still come to this host. One with short requests counts
+    /// between them too.
+    fn stale_clients(&self, name: &FloatingIpName) -> u32 {
+        let load = self.proxy.in_flight(name);
+        let ages = self.proxy.last_clients(name).any;
+        let has_recent_client = ages.values().any(|age| *age < STALE_CLIENT_PAUSE);
+        load.tunnels
+            .saturating_add(load.requests)
+            .max(has_recent_client.into())
     }
 
     /// Forwards for the keeper at the other end of a connection, until it is excluded.
@@ -273,15 +296,9 @@ impl HostRelay {
         let spec = self.spec.load();
         let routed = spec
             .service_ips()
-            .filter(|ip| ip.provider.is_routed() && can_keep(ip));
+            .filter(|ip| ip.is_name() || ip.provider.is_routed() && can_keep(ip));
         let own = routed.filter(|ip| spec.candidates(ip).any(|node| node.id == self.me));
-        let ports: Vec<_> = own
-            .flat_map(|ip| {
-                ip.ports
-                    .iter()
-                    .map(|port| SocketAddr::new(ip.address, *port))
-            })
-            .collect();
+        let ports: Vec<_> = own.flat_map(|ip| local_ports(&spec, ip, self.me)).collect();
 
         if !ports.is_empty() {
             let warn = |error: &std::io::Error| {

@@ -247,7 +247,7 @@ pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
     let name = |node: Option<NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
 
     let moves_media = state.spec.as_ref().is_some_and(|spec| {
-        let address = spec.floating_ip(&plan.ip).map(|ip| ip.address);
+        let address = spec.floating_ip(&plan.ip).and_then(|ip| ip.address);
         spec.sites
             .iter()
             .any(|site| address.is_some() && state.expected_announcement(&site.name) == address)

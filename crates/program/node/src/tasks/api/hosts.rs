@@ -1,6 +1,7 @@
 //! Checks this host, and asks the other nodes about theirs.
 
 use super::NodeBackend;
+use crate::tasks::address::listening::local_ports;
 use crate::tasks::address::preflight::{eligible_ips, taken_ports};
 use crate::tasks::host_setup::{firewall, ports};
 use crate::tasks::monitor::notifications::{local_targets, test_message};
@@ -14,6 +15,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use twinsite_api::{Client, v1};
 use twinsite_floating_ip::{HostListener, HostListeners, boot_now, is_virtual_machine, obstacle};
+use twinsite_model::spec::DnsProviderKind;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, NodeId};
 use twinsite_node_config::config::{NodeConfig, read_node};
@@ -314,11 +316,18 @@ fn credentials(shared: &NodeShared, config: &NodeConfig) -> Vec<String> {
     let clients = &shared.provider_clients;
     let sessions = &config.sessions;
     let has_password = sessions.password_file.is_some() || sessions.default_password_file.is_some();
+    let has_dns = |service| clients.dns(service).is_some();
     let all = [
         ("provider.ovh", clients.ovh.is_some()),
         ("provider.hetzner-robot", clients.hetzner_robot.is_some()),
         ("provider.exec", clients.exec.is_some()),
-        ("provider.dns", clients.dns.is_some()),
+        ("provider.dns", has_dns(DnsProviderKind::Exec)),
+        ("provider.cloudflare", has_dns(DnsProviderKind::Cloudflare)),
+        (
+            "provider.hetzner-cloud",
+            has_dns(DnsProviderKind::HetznerCloud),
+        ),
+        ("provider.rfc2136", has_dns(DnsProviderKind::Rfc2136)),
         ("redis.password", has_password),
     ];
     all.into_iter()
@@ -389,13 +398,18 @@ fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<St
     let found = eligible_ips(spec, me).filter_map(|ip| {
         let interface = config
             .interface(ip)
-            .and_then(|interface| obstacle(ip.address, &interface));
+            .and_then(|interface| obstacle(ip.address?, &interface));
         // `HostListener::program` identifies a listener's process, so that the node's own listeners
         // do not count.
         let port = || {
-            taken_ports(ip, &listeners, HostListener::program)
-                .into_iter()
-                .next()
+            taken_ports(
+                ip,
+                &local_ports(spec, ip, me),
+                &listeners,
+                HostListener::program,
+            )
+            .into_iter()
+            .next()
         };
         let certificate = || {
             if lacks_certificate && !ip.tls_ports.is_empty() {

@@ -421,7 +421,11 @@ async fn execute_drill(
     // first port without TLS. A valid address with any ports has such a port, so 80 is only a
     // fallback.
     let port = ip.probe_port().unwrap_or(80);
-    let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
+    let probes = HttpProbes::start({
+        let shared = Arc::clone(&shared);
+        let ip = ip.clone();
+        move || Some(dial.resolve(SocketAddr::new(shared.node.client_address(&ip)?, port)))
+    });
     let drill_context = DrillContext {
         drill,
         // A drill may pause automatic moves, and tells its own pause from an operator's by the

@@ -1,7 +1,6 @@
 //! Metrics of this node's view of the cluster. They are read at scrape time, so that they are never
 //! stale.
 
-use crate::tasks::address::relay::HostRelay;
 use crate::tasks::shared::NodeShared;
 use std::fmt::Display;
 use twinsite_api::v1;
@@ -84,7 +83,12 @@ fn write_node(
 
     page.gauge(
         "twinsite_carried_connections",
-        u64::from(shared.relay.as_ref().map_or(0, HostRelay::carried)),
+        u64::from(
+            shared
+                .relay
+                .as_ref()
+                .map_or(0, |host| host.carried(&shared.node.raft.state())),
+        ),
     );
     page.gauge("twinsite_paused", u64::from(state.pause.is_some()));
     page.gauge("twinsite_revision", state.revision.0);

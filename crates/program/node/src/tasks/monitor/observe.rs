@@ -2,6 +2,7 @@
 //! reports.
 
 use super::health_votes::VoteSource;
+use crate::tasks::address::listening::local_ports;
 use crate::tasks::address::paths::LastTraffic;
 use crate::tasks::address::preflight::Obstacles;
 use crate::tasks::address::relay::HostRelay;
@@ -102,10 +103,15 @@ impl HostObservations for ObservationSources {
             .as_ref()
             .map(|proxy| proxy.last_clients(&ip.name))
             .unwrap_or_default();
+        let state = self.shared.node.raft.state();
+        let ports = state
+            .spec
+            .as_ref()
+            .map(|spec| local_ports(spec, ip, self.shared.node.me));
         ClientActivity {
             connected: clients.any,
             connected_routed: clients.routed,
-            acknowledged: self.traffic.ages(ip),
+            acknowledged: self.traffic.ages(&ports.unwrap_or_default()),
         }
     }
 
@@ -142,7 +148,7 @@ fn proxy_facts(host: &HostRelay, state: &State, has_program: bool) -> ProxyFacts
         tunnels: host.proxy.load().tunnels,
         streams: host.proxy.floating_requests(),
         stranded_tunnels: without_media.saturating_add(host.proxy.local_tunnels()),
-        carried: host.carried().saturating_add(at_draining_entrances),
+        carried: host.carried(state).saturating_add(at_draining_entrances),
         relays: host.is_enabled(),
         has_program,
         is_full: host.proxy.is_nearly_full(),

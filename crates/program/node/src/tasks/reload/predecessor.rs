@@ -301,16 +301,15 @@ fn close_calls_without_media(host: &HostRelay, state: &State, me: NodeId) {
         .filter(|ip| state.owner(&ip.name).is_some_and(|owner| owner.node == me));
 
     for ip in owned.filter(|ip| !ip.provider.is_routed()) {
+        let Some(address) = ip.address else { continue };
         if spec.media.forward {
-            host.reconnect_stranded(ip.address, |_| {
-                spec.candidates(ip).any(|node| node.id != me)
-            });
+            host.reconnect_stranded(address, |_| spec.candidates(ip).any(|node| node.id != me));
             continue;
         }
 
         for upstream in spec
             .http_upstreams()
-            .filter(|it| state.expected_announcement(&it.site) == Some(ip.address))
+            .filter(|it| state.expected_announcement(&it.site) == Some(address))
         {
             host.proxy
                 .rooms_at(&upstream.name)

@@ -82,12 +82,10 @@ impl MediaForwarder {
                 .is_some_and(|site| spec.owner_sites(ip).contains(&site))
         };
 
-        let rules = on_network().filter(may_hold).map(|ip| {
-            let routes = spec.media_routes(ip.address);
-            ForwardedAddress {
-                address: ip.address,
-                routes,
-            }
+        let rules = on_network().filter(may_hold).filter_map(|ip| {
+            let address = ip.address?;
+            let routes = spec.media_routes(address);
+            Some(ForwardedAddress { address, routes })
         });
         let rules = rules
             .filter(|forwarded| !forwarded.routes.is_empty())
@@ -134,7 +132,7 @@ impl MediaForwarder {
                     .filter(receives)
                     .filter_map(|upstream| {
                         let address =
-                            SocketAddr::new(ip.address, plan.ports(&upstream.name)?.probe());
+                            SocketAddr::new(ip.address?, plan.ports(&upstream.name)?.probe());
                         Some(MediaTarget {
                             ip: ip.name.clone(),
                             upstream: upstream.name.clone(),
@@ -304,14 +302,10 @@ impl RoomReconnector {
         };
 
         let mut ended = std::mem::take(&mut self.moving);
-        for ip in state
-            .spec
-            .iter()
-            .flat_map(|spec| spec.service_ips())
-            .filter(is_moving)
-        {
+        let ips = state.spec.iter().flat_map(|spec| spec.service_ips());
+        for address in ips.filter(is_moving).filter_map(|ip| ip.address) {
             self.moving
-                .insert(ip.address, ended.remove(&ip.address).unwrap_or_default());
+                .insert(address, ended.remove(&address).unwrap_or_default());
         }
         ended.values().for_each(CancellationToken::cancel);
     }
@@ -344,7 +338,7 @@ impl RoomReconnector {
         let spec = state.spec.as_ref();
         let site = spec.and_then(|spec| spec.site(&spec.upstream(upstream)?.site));
         let forwards = spec.is_some_and(|it| {
-            it.media.forward && it.floating_ips.iter().any(|ip| ip.address == before)
+            it.media.forward && it.floating_ips.iter().any(|ip| ip.address == Some(before))
         });
         !forwards && site.is_some_and(|site| site.announced_ip != Some(before))
     }
@@ -448,7 +442,7 @@ mod tests {
         let spec = twinsite_model::spec::from_toml(spec).unwrap();
         let upstream = spec.upstreams[0].name.clone();
         let own = spec.sites[0].announced_ip.unwrap();
-        let floating = spec.floating_ips[0].address;
+        let floating = spec.floating_ips[0].address.unwrap();
         let state = State {
             spec: Some(Arc::new(spec)),
             ..State::default()

@@ -32,7 +32,8 @@ impl MovedCalls {
             .filter(|spec| spec.media.forward)
             .flat_map(|spec| spec.service_ips())
         {
-            let Some(node) = state.owner(&ip.name).map(|owner| owner.node) else {
+            let owner = state.owner(&ip.name).map(|owner| owner.node);
+            let (Some(address), Some(node)) = (ip.address, owner) else {
                 continue;
             };
 
@@ -52,7 +53,7 @@ impl MovedCalls {
                     leaving_since: None,
                 };
                 // The calls that began at the new owner have always used it.
-                host.reconnect_stranded(ip.address, |tunnel| node != me || tunnel.opened < since);
+                host.reconnect_stranded(address, |tunnel| node != me || tunnel.opened < since);
             }
         }
     }

@@ -53,7 +53,7 @@ pub(crate) fn check(
 
     let Some(ip) = spec
         .first_entrances()
-        .find(|ip| ip.address == wanted.address)
+        .find(|ip| ip.address == Some(wanted.address))
     else {
         return;
     };
@@ -113,7 +113,7 @@ fn expected(state: &State, spec: &ClusterSpec, site: &SiteName) -> Option<IpAddr
     let floating = spec
         .first_entrances()
         .find(|ip| owned(&ip.name))
-        .map(|ip| ip.address);
+        .and_then(|ip| ip.address);
     if site.announce == AnnounceMode::Floating {
         floating.or(site.announced_ip)
     } else {

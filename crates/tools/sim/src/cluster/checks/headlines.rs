@@ -206,7 +206,7 @@ impl SimulationRun {
         })
     }
 
-    fn leader_view(&mut self) -> Option<LeaderView> {
+    pub(crate) fn leader_view(&mut self) -> Option<LeaderView> {
         self.headlines.newest = None;
         self.ask_leaders();
         self.run_with_requests(Executor::now() + 300 * MS);

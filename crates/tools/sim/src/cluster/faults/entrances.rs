@@ -100,7 +100,7 @@ pub(super) fn add_second_entrance(plan: &mut Plan) {
     let second = FloatingIpSpec {
         name: FloatingIpName::new("second").expect("it is a name"),
         joins: Some(first.name.clone()),
-        address: [198, 51, 100, 20].into(),
+        address: Some([198, 51, 100, 20].into()),
         sites: sites.iter().rev().cloned().collect(),
         ..first.clone()
     };

@@ -106,7 +106,7 @@ impl MaintenanceRun {
             // The model is that of `netlink`, and a loopback address has no relay.
             let ips = Arc::make_mut(&mut plan.spec).floating_ips.iter_mut();
             for (ip, number) in ips.zip(10..) {
-                ip.address = [203, 0, 113, number].into();
+                ip.address = Some([203, 0, 113, number].into());
                 if !ip.provider.is_routed() {
                     ip.provider = ProviderKind::Netlink;
                     ip.interface = InterfaceName::new("eth0").ok();

@@ -8,6 +8,7 @@ pub use cuts::{CutCase, cut_cases};
 use crate::clock::{MS, TrueTime, nanos};
 use crate::cluster::checks::liveness::SOUND_LOSS_MAX;
 use crate::cluster::faults::kinds::ClusterFault;
+use crate::cluster::faults::names;
 use crate::cluster::pending::FaultRepair;
 use crate::cluster::plan::{Plan, route_at_provider};
 use crate::cluster::report::{Run, SeedReport};
@@ -56,6 +57,8 @@ struct Case {
     voters: &'static [u64],
     profile: Profile,
     is_routed: bool,
+    /// Whether a routed floating IP is a name.
+    is_name: bool,
     /// The node that leads when the faults begin.
     leader: usize,
     /// The longest round trip on a link without a fault.
@@ -84,6 +87,7 @@ impl Case {
             voters,
             profile: Profile::Wan,
             is_routed: false,
+            is_name: false,
             leader: voters.len() / 2,
             round_trip: NEAR,
             has_lossy_network: false,
@@ -140,6 +144,7 @@ impl Case {
             profile,
             round_trip: round_trip_max.mul_f64(random.f64()).max(NEAR),
             is_routed: random.bool(),
+            is_name: random.bool(),
             leader,
             has_lossy_network,
             impairments,
@@ -218,6 +223,9 @@ impl Case {
             // The time of a call includes its confirmation by a quorum.
             let call = Duration::from_secs(1) + 3 * self.round_trip.saturating_sub(NEAR);
             spec.timing.provider_call = Some(HumanDuration(call));
+            if self.is_name {
+                plan.use_name();
+            }
         }
         plan
     }
@@ -278,7 +286,10 @@ impl SimulationRun {
 
         let began = Executor::now();
         let timing = self.plan.spec.timing();
-        let watched = nanos(timing.takeover_limit() + timing.detection_time());
+        let mut watched = nanos(timing.takeover_limit() + timing.detection_time());
+        if self.provider.is_name(ip) {
+            watched += nanos(names::DELAY);
+        }
         self.run_until(watched, |_| false);
         self.wait_until_served(ip);
         if !is_protected {

@@ -71,12 +71,19 @@ impl Plan {
 
         let spec = Arc::make_mut(&mut self.spec);
         let first = spec.floating_ips[0].clone();
-        let IpAddr::V4(address) = first.address else {
-            return;
+        let address = match first.address {
+            Some(IpAddr::V4(address)) => Some(IpAddr::V4((address.to_bits() + 50).into())),
+            Some(IpAddr::V6(_)) => return,
+            None => None,
         };
         spec.floating_ips.push(FloatingIpSpec {
             name: "spare".parse().expect("the name is valid"),
-            address: IpAddr::V4((address.to_bits() + 50).into()),
+            address,
+            records: first
+                .records
+                .iter()
+                .map(|name| format!("spare.{name}"))
+                .collect(),
             spare_of: Some(first.name.clone()),
             failback: Failback::default(),
             probe_target: None,

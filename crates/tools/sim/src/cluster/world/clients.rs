@@ -56,7 +56,7 @@ impl Clients {
         let names = spec
             .floating_ips
             .iter()
-            .map(|ip| (ip.address, ip.name.clone()))
+            .filter_map(|ip| Some((ip.address?, ip.name.clone())))
             .collect();
 
         let (processes, sent, tickled) = Default::default();
@@ -102,7 +102,10 @@ impl Clients {
             .expect("the names are from this specification");
 
         let ip = ip.clone();
-        let server = SocketAddr::new(spec.address, spec.ports[0]);
+        let server = SocketAddr::new(
+            spec.address.expect("`names` has only addresses"),
+            spec.ports[0],
+        );
         let now = Executor::now();
         self.all.push(Client {
             ip,

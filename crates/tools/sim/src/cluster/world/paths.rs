@@ -8,7 +8,7 @@ use crate::cluster::faults::obstacles::{Distance, Obstacle};
 use crate::runtime::{Executor, SimRuntime};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use twinsite_cluster_tasks::{
@@ -100,7 +100,7 @@ impl HostNetwork for SimNetwork {
     }
 
     /// The observations derive the traffic from the obstacles.
-    fn measure_traffic(&mut self, _: &BTreeSet<SocketAddr>) {}
+    fn measure_traffic(&mut self, _: &[&FloatingIpSpec]) {}
 }
 
 impl ProbeSender for SimNetwork {
@@ -181,12 +181,9 @@ impl SimNetwork {
         let IpAddr::V4(address) = at.ip() else {
             return None;
         };
-        let host = NodeId(
-            address
-                .to_bits()
-                .checked_sub(PUBLIC_HOSTS.to_bits())?
-                .into(),
-        );
+        let number = address.to_bits().checked_sub(PUBLIC_HOSTS.to_bits())?;
+        let of_name = self.sight.provider.host_at(at.ip());
+        let host = of_name.unwrap_or(NodeId(number.into()));
         let is_open = self.net.is_public_path_open(self.me, host);
         (is_open && self.sight.connects(self.me, host, at.port())).then_some(host)
     }

@@ -39,6 +39,8 @@ struct Machines {
     /// The kernels of replaced nodes.
     former: Vec<(SiteName, Kernel)>,
     addresses: BTreeMap<IpAddr, FloatingIpName>,
+    /// The names, with the one that has the listeners first.
+    names: Vec<FloatingIpName>,
     /// The site of every current or former node.
     sites: BTreeMap<NodeId, SiteName>,
     /// The sites beyond the router.
@@ -52,6 +54,27 @@ impl Machines {
         self.sites
             .get(&node)
             .is_some_and(|site| self.far_sites.contains(site))
+    }
+
+    /// Returns the token with which a host responds at its public address. A host that holds only
+    /// the spare has none of its own.
+    fn token_of_name(&self, host: NodeId) -> Option<Token> {
+        let (_, kernel) = self.now.get(&host)?;
+        let (name, spares) = self.names.split_first()?;
+        if kernel.is_closed(name) {
+            return None;
+        }
+
+        let of_spare = || {
+            spares
+                .iter()
+                .find_map(|spare| kernel.answers(spare))
+                .map(|_| Token::new(0, 0))
+        };
+        kernel
+            .answers(name)
+            .map(|(token, _)| token)
+            .or_else(of_spare)
     }
 
     fn obstacle(&self, node: NodeId) -> Option<Obstacle> {
@@ -96,7 +119,7 @@ impl ProbeModel {
         let addresses = spec
             .floating_ips
             .iter()
-            .map(|ip| (ip.address, ip.name.clone()))
+            .filter_map(|ip| Some((ip.address?, ip.name.clone())))
             .collect();
 
         let far_sites = spec
@@ -113,6 +136,7 @@ impl ProbeModel {
             .unwrap_or_default();
         let machines = Machines {
             addresses,
+            names: spec.names().map(|ip| ip.name.clone()).collect(),
             far_sites,
             ports,
             ..Machines::default()
@@ -152,6 +176,13 @@ impl ProbeModel {
         is_reached: impl Fn(NodeId) -> bool,
     ) -> Option<(NodeId, Token)> {
         let machines = self.machines();
+        if let Some(host) = self.provider.host_at(address.ip()) {
+            let is_open = is_reached(host) && machines.connects(observer, host, address.port());
+            return machines
+                .token_of_name(host)
+                .filter(|_| is_open)
+                .map(|token| (host, token));
+        }
         let ip = machines.addresses.get(&address.ip())?;
 
         // Packets to a routed address reach one machine only, even if others would answer.

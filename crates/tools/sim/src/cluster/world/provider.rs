@@ -1,21 +1,30 @@
 //! A simulated provider that routes addresses. As the public contracts describe, a call becomes a
 //! task that runs for a while, and the last call wins. As users report, tasks can fail, hang or
 //! take effect twice, responses get lost, and operators move addresses in the console.
+//!
+//! For a name, a task is a series of edits of its records. Such tasks may overlap, and a failed one
+//! stops before its last edit.
 
 use super::kernel::Kernel;
+use super::zone::{Hosts, TTL, Zone};
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use crate::trace::Trace;
 use crate::violation::{Rule, Violation};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::AsyncRuntime;
 use twinsite_floating_ip::ProviderFuture;
-use twinsite_model::{BootTime, FloatingIpName, NodeId, ProviderCall, ProviderCallId, Token};
+use twinsite_model::{
+    BootTime, ClusterSpec, FloatingIpName, NodeId, ProviderCall, ProviderCallId, Token,
+};
+use twinsite_providers::records::Edit;
 use twinsite_providers::{RoutedApi, RoutedError, Routing};
 
 /// A provider's behaviour. Probabilities are percentages.
@@ -75,6 +84,8 @@ const BY_HAND_MAX: Duration = Duration::from_millis(100);
 #[derive(Default)]
 struct Address {
     to: Option<NodeId>,
+    /// The records, if it is a name. `to` follows from them.
+    zone: Option<Zone>,
     /// Previous destinations, each with its end time.
     before: Vec<(TrueTime, NodeId)>,
     /// Tasks that are not finished.
@@ -87,11 +98,25 @@ struct Address {
     under_way: BTreeMap<ProviderCallId, (Kernel, BootTime)>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 enum TaskEffect {
     RoutedTo(NodeId),
+    Edited(Vec<Edit>),
     RoutedElsewhere,
     Nothing,
+}
+
+impl TaskEffect {
+    /// Returns the effect of the same task if it fails.
+    fn cut_short(self) -> Self {
+        match self {
+            Self::Edited(mut edits) if edits.len() > 1 => {
+                edits.pop();
+                Self::Edited(edits)
+            }
+            _ => Self::Nothing,
+        }
+    }
 }
 
 impl Address {
@@ -99,6 +124,25 @@ impl Address {
         self.before
             .extend(self.to.map(|node| (Executor::now(), node)));
         self.to = to;
+    }
+
+    fn apply(&mut self, effect: &TaskEffect, hosts: &Hosts) {
+        match (effect, &mut self.zone) {
+            (TaskEffect::RoutedTo(node), _) => self.route(Some(*node)),
+            (TaskEffect::RoutedElsewhere, _) => self.route(None),
+            (TaskEffect::Edited(edits), Some(zone)) => {
+                edits.iter().for_each(|edit| zone.apply(edit));
+                self.follow_records(hosts);
+            }
+            (TaskEffect::Edited(_) | TaskEffect::Nothing, _) => {}
+        }
+    }
+
+    fn follow_records(&mut self, hosts: &Hosts) {
+        let target = self.zone.as_ref().map(|zone| zone.target(hosts));
+        if let Some(target) = target.filter(|target| *target != self.to) {
+            self.route(target);
+        }
     }
 }
 
@@ -116,6 +160,7 @@ pub(crate) struct Counts {
 struct SimProviderState {
     behaviour: ProviderBehaviour,
     addresses: BTreeMap<FloatingIpName, Address>,
+    hosts: Hosts,
     /// The nodes that cannot reach the provider.
     away_from: BTreeSet<NodeId>,
     /// The duration of the next task, if it must be slow.
@@ -134,14 +179,31 @@ struct SimProviderState {
 pub(crate) struct SimProvider(Arc<Mutex<SimProviderState>>);
 
 impl SimProvider {
-    pub(crate) fn new(
-        behaviour: ProviderBehaviour,
-        ips: impl IntoIterator<Item = FloatingIpName>,
-    ) -> Self {
-        let addresses = ips.into_iter().map(|ip| (ip, Address::default())).collect();
+    pub(crate) fn new(behaviour: ProviderBehaviour, spec: &ClusterSpec) -> Self {
+        let hosts = spec
+            .nodes
+            .iter()
+            .filter_map(|node| Some((*node.public_addresses.first()?, node.id)));
+        let hosts = hosts.collect();
+
+        let mut addresses = BTreeMap::new();
+        for ip in spec
+            .floating_ips
+            .iter()
+            .filter(|ip| ip.provider.needs_calls())
+        {
+            let mut address = Address {
+                zone: ip.is_name().then(|| Zone::new(&hosts, Executor::random())),
+                ..Address::default()
+            };
+            address.follow_records(&hosts);
+            addresses.insert(ip.name.clone(), address);
+        }
+
         Self(Arc::new(Mutex::new(SimProviderState {
             behaviour,
             addresses,
+            hosts,
             away_from: BTreeSet::new(),
             next_task: None,
             well: false,
@@ -155,6 +217,29 @@ impl SimProvider {
 
     fn state(&self) -> MutexGuard<'_, SimProviderState> {
         self.0.lock()
+    }
+
+    /// Returns the node that has one of the `public_addresses`.
+    pub(crate) fn host_at(&self, address: IpAddr) -> Option<NodeId> {
+        self.state().hosts.get(&address).copied()
+    }
+
+    /// Gives the public address of a lost node to its replacement.
+    pub(crate) fn replace_host(&self, old: NodeId, new: NodeId) {
+        let SimProviderState {
+            addresses, hosts, ..
+        } = &mut *self.state();
+        for node in hosts.values_mut().filter(|node| **node == old) {
+            *node = new;
+        }
+        addresses
+            .values_mut()
+            .for_each(|address| address.follow_records(hosts));
+    }
+
+    pub(crate) fn is_name(&self, ip: &FloatingIpName) -> bool {
+        let inside = self.state();
+        inside.addresses.get(ip).is_some_and(|it| it.zone.is_some())
     }
 
     /// Whether it routes any address.
@@ -222,18 +307,22 @@ impl SimProvider {
         let ips: Vec<_> = inside.addresses.keys().cloned().collect();
         for ip in ips {
             let works = inside.random.u64(..=nanos(BY_HAND_MAX));
-            if let Some(address) = inside.addresses.get_mut(&ip) {
+            let SimProviderState {
+                addresses, hosts, ..
+            } = &mut *inside;
+            let mut effect = to.map_or(TaskEffect::RoutedElsewhere, TaskEffect::RoutedTo);
+            if let Some(address) = addresses.get_mut(&ip) {
                 address.tasks += 1;
+                if let Some(zone) = &mut address.zone {
+                    effect = TaskEffect::Edited(zone.edits_by_hand(hosts, to));
+                }
             }
 
             let provider = self.clone();
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(Duration::from_nanos(works)).await;
                 provider.record_failure();
-                provider.task_ends(
-                    &ip,
-                    to.map_or(TaskEffect::RoutedElsewhere, TaskEffect::RoutedTo),
-                );
+                provider.task_ends(&ip, &effect);
             }));
         }
     }
@@ -265,7 +354,15 @@ impl SimProvider {
         for line in std::mem::take(&mut inside.trace_lines) {
             trace.note(now, || line);
         }
-        inside.violation.clone()
+
+        let damaged = inside.addresses.iter().find_map(|(ip, address)| {
+            Some(Violation {
+                rule: Rule::RecordsStay,
+                detail: format!("{ip}: {}", address.zone.as_ref()?.damage.as_ref()?),
+                at_seconds: now as f64 / 1e9,
+            })
+        });
+        inside.violation.clone().or(damaged)
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -284,6 +381,7 @@ impl SimProvider {
             ip,
             from,
             kernel,
+            has_change_pending: AtomicBool::new(false),
         })
     }
 
@@ -294,6 +392,7 @@ impl SimProvider {
         let SimProviderState {
             behaviour,
             addresses,
+            hosts,
             random,
             counts,
             next_task,
@@ -309,7 +408,13 @@ impl SimProvider {
             *failed_at = Executor::now();
             return Err(RoutedError::Refused("not now".to_owned()));
         }
-        if address.tasks > 0 {
+        let effect = match &address.zone {
+            Some(zone) => zone.edits(hosts, call.to).map(TaskEffect::Edited),
+            None => Some(TaskEffect::RoutedTo(call.to)),
+        };
+        let effect = effect.ok_or_else(|| RoutedError::Refused("no such host".to_owned()))?;
+
+        if address.tasks > 0 && address.zone.is_none() {
             counts.conflicts += 1;
             return Err(RoutedError::Refused(
                 "another task works on this address".to_owned(),
@@ -336,27 +441,25 @@ impl SimProvider {
         let again = random.u64(..=nanos(2 * behaviour.task_max));
         let provider = self.clone();
         let ip = ip.clone();
-        let to = call.to;
         drop(inside);
 
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(Duration::from_nanos(works)).await;
-            provider.task_ends(
-                &ip,
-                if fails || hangs {
-                    provider.record_failure();
-                    TaskEffect::Nothing
-                } else {
-                    TaskEffect::RoutedTo(to)
-                },
-            );
+            if fails || hangs {
+                provider.record_failure();
+                provider.task_ends(&ip, &effect.clone().cut_short());
+            } else {
+                provider.task_ends(&ip, &effect);
+            }
 
             if twice && !fails && !hangs {
                 SimRuntime::sleep(Duration::from_nanos(again)).await;
                 let mut inside = provider.state();
-                let well = inside.well;
-                if !well && let Some(address) = inside.addresses.get_mut(&ip) {
-                    address.route(Some(to));
+                let inside = &mut *inside;
+                if !inside.well
+                    && let Some(address) = inside.addresses.get_mut(&ip)
+                {
+                    address.apply(&effect, &inside.hosts);
                     inside.failed_at = Executor::now();
                 }
             }
@@ -364,23 +467,20 @@ impl SimProvider {
         Ok(())
     }
 
-    fn task_ends(&self, ip: &FloatingIpName, done: TaskEffect) {
-        let mut inside = self.state();
+    fn task_ends(&self, ip: &FloatingIpName, done: &TaskEffect) {
+        let inside = &mut *self.state();
         let Some(address) = inside.addresses.get_mut(ip) else {
             return;
         };
 
         address.tasks -= 1;
         address.has_failed_task = matches!(done, TaskEffect::Nothing);
-        match done {
-            TaskEffect::Nothing => {}
-            TaskEffect::RoutedTo(node) => address.route(Some(node)),
-            TaskEffect::RoutedElsewhere => address.route(None),
-        }
+        address.apply(done, &inside.hosts);
 
         let line = match done {
             TaskEffect::RoutedTo(node) => format!("the provider routes {ip} to {node}"),
             TaskEffect::RoutedElsewhere => format!("the provider routes {ip} to none of the nodes"),
+            TaskEffect::Edited(_) => format!("the records of {ip} point to {:?}", address.to),
             TaskEffect::Nothing => format!("a provider task for {ip} is done without effect"),
         };
         inside.trace_lines.push(line);
@@ -467,6 +567,8 @@ struct Api {
     ip: FloatingIpName,
     from: NodeId,
     kernel: Kernel,
+    /// Whether the last call of this client was accepted, and its task may still run.
+    has_change_pending: AtomicBool,
 }
 
 impl Api {
@@ -499,10 +601,25 @@ impl RoutedApi for Api {
         Box::pin(async move {
             self.connect().await;
             SimRuntime::sleep(self.provider.time(|behaviour| behaviour.way_max)).await;
-            let seen = self.provider.routing(&self.ip);
+            let mut seen = self.provider.routing(&self.ip);
+
+            // Name servers show no tasks. A caller knows only of its own.
+            if let Some(seen) = seen.as_mut().filter(|_| self.provider.is_name(&self.ip)) {
+                seen.busy &= self
+                    .has_change_pending
+                    .fetch_and(seen.busy, Ordering::Relaxed);
+            }
             SimRuntime::sleep(self.provider.time(|behaviour| behaviour.way_max)).await;
             seen.ok_or_else(|| RoutedError::Refused("no such address".to_owned()))
         })
+    }
+
+    fn ttl(&self) -> Duration {
+        if self.provider.is_name(&self.ip) {
+            TTL
+        } else {
+            Duration::ZERO
+        }
     }
 
     fn task_failure(&self) -> Option<String> {
@@ -547,7 +664,11 @@ impl RoutedApi for Api {
             }));
 
             match receiver.await {
-                Ok(answer) => answer,
+                Ok(answer) => {
+                    self.has_change_pending
+                        .store(answer.is_ok(), Ordering::Relaxed);
+                    answer
+                }
                 Err(_) => Err(RoutedError::Unanswered("the connection broke".to_owned())),
             }
         })

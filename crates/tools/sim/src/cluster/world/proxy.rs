@@ -8,7 +8,6 @@ use crate::runtime::{Executor, SimRuntime};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use parking_lot::Mutex;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_cluster_tasks::{ClientConnections, ClientTraffic};
@@ -16,6 +15,7 @@ use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::LeaseStopReason;
 use twinsite_floating_ip::OpenConnection;
 use twinsite_model::FloatingIpName;
+use twinsite_model::spec::FloatingIpSpec;
 
 /// The longest time for the running requests. A drain waits for them twice.
 const REQUESTS_MAX: Duration = Duration::from_millis(100);
@@ -57,7 +57,7 @@ impl ClientConnections for SimProxy {
         SimRuntime::sleep(up_to(&self.random, REQUESTS_MAX)).boxed()
     }
 
-    fn sending(&self, _: IpAddr) -> BoxFuture<'_, Vec<OpenConnection>> {
+    fn sending<'a>(&'a self, _: &'a FloatingIpSpec) -> BoxFuture<'a, Vec<OpenConnection>> {
         ready(Vec::new()).boxed()
     }
 
@@ -80,6 +80,9 @@ impl ClientConnections for SimProxy {
     fn open_connections(&self, _: &FloatingIpName) -> u32 {
         0
     }
+
+    /// No run with sockets has a name.
+    fn keep_in_place(&self, _: &FloatingIpName) {}
 
     fn has_kept_requests(&self) -> bool {
         false

@@ -34,7 +34,7 @@ async fn two_entrances(delay: Duration) -> TestProxy {
     proxy.change(|spec, _| {
         let mut second = spec.floating_ips[0].clone();
         second.name = "second".parse().unwrap();
-        second.address = "2001:db8::1".parse().unwrap();
+        second.address = "2001:db8::1".parse().ok();
         second.joins = Some(public());
         spec.floating_ips.push(second);
     });

@@ -27,7 +27,7 @@ fn floating_ips() {
     );
 
     found(&format!("{first}.provider"), "loopback range", |s| {
-        s.floating_ips[0].address = "203.0.113.5".parse().unwrap();
+        s.floating_ips[0].address = "203.0.113.5".parse().ok();
     });
     found(
         &format!("{first}.provider"),
@@ -40,7 +40,7 @@ fn floating_ips() {
 
     found(&format!("{first}.interface"), "none is named", |s| {
         s.floating_ips[0].provider = ProviderKind::Netlink;
-        s.floating_ips[0].address = "203.0.113.5".parse().unwrap();
+        s.floating_ips[0].address = "203.0.113.5".parse().ok();
     });
     found(
         &format!("{first}.interface"),
@@ -87,7 +87,7 @@ fn floating_ips() {
         for n in 0..99_u8 {
             let mut more = s.floating_ips[0].clone();
             more.name = format!("more-{n}").parse().unwrap();
-            more.address = [127, 0, 1, n].into();
+            more.address = Some([127, 0, 1, n].into());
             s.floating_ips.push(more);
         }
     });
@@ -98,7 +98,7 @@ fn floating_ips() {
 /// A provider routes the first address, and every node that may own it has a name there.
 pub(super) fn route_first(spec: &mut ClusterSpec, provider: ProviderKind) {
     spec.floating_ips[0].provider = provider;
-    spec.floating_ips[0].address = "203.0.113.9".parse().unwrap();
+    spec.floating_ips[0].address = "203.0.113.9".parse().ok();
     for (number, node) in spec
         .nodes
         .iter_mut()
@@ -146,7 +146,7 @@ fn routed_addresses() {
 
     found(&format!("{first}.provider"), "no provider routes it", |s| {
         route(s);
-        s.floating_ips[0].address = "127.0.0.10".parse().unwrap();
+        s.floating_ips[0].address = "127.0.0.10".parse().ok();
     });
     found(&format!("{first}.block"), "is not in", |s| {
         route(s);
@@ -158,7 +158,7 @@ fn routed_addresses() {
         s.floating_ips[0].block = Some("203.0.113.8/29".parse().unwrap());
         s.floating_ips[1] = s.floating_ips[0].clone();
         s.floating_ips[1].name = "second".parse().unwrap();
-        s.floating_ips[1].address = "203.0.113.10".parse().unwrap();
+        s.floating_ips[1].address = "203.0.113.10".parse().ok();
         s.floating_ips[1].block = None;
     });
 
@@ -182,7 +182,7 @@ fn a_gateway_and_a_prefix_must_fit_their_address() {
         let ip = &mut s.floating_ips[0];
         ip.provider = ProviderKind::Netlink;
         ip.interface = Some(InterfaceName::new("eth1").unwrap());
-        ip.address = [203, 0, 113, 10].into();
+        ip.address = Some([203, 0, 113, 10].into());
         ip.gateway = gateway.parse().ok();
         ip.prefix = prefix.parse().ok();
     };
@@ -223,7 +223,7 @@ fn a_probe_target_must_be_another_host() {
         let ip = &mut s.floating_ips[0];
         ip.provider = ProviderKind::Netlink;
         ip.interface = Some(InterfaceName::new("eth1").unwrap());
-        ip.address = [203, 0, 113, 10].into();
+        ip.address = Some([203, 0, 113, 10].into());
         ip.probe_target = target.parse().ok();
     };
     assert_eq!(findings(|s| set(s, "198.51.100.20:443")), []);

@@ -8,7 +8,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use twinsite_floating_ip::open_connections;
-use twinsite_model::spec::FloatingIpSpec;
 use twinsite_proxy::OwnNetworks;
 
 /// Shortest pause between two readings.
@@ -22,12 +21,18 @@ const PAUSE_FACTOR: u32 = 200;
 pub(crate) struct LastTraffic(Arc<Mutex<BTreeMap<SocketAddr, Instant>>>);
 
 impl LastTraffic {
-    pub(in crate::tasks) fn ages(&self, ip: &FloatingIpSpec) -> BTreeMap<u16, Duration> {
+    /// Returns the time since the last traffic at each port, at any of its addresses.
+    pub(in crate::tasks) fn ages(&self, ports: &[SocketAddr]) -> BTreeMap<u16, Duration> {
         let times = self.times();
-        ip.ports
-            .iter()
-            .filter_map(|port| Some((*port, times.get(&(ip.address, *port).into())?.elapsed())))
-            .collect()
+        let mut ages = BTreeMap::new();
+        for at in ports {
+            let Some(age) = times.get(at).map(Instant::elapsed) else {
+                continue;
+            };
+            let youngest = ages.entry(at.port()).or_insert(age);
+            *youngest = age.min(*youngest);
+        }
+        ages
     }
 
     fn times(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Instant>> {

@@ -1,14 +1,15 @@
 //! The proxy and the kernel's sockets, as a move or a stop uses them.
 
 use super::HostRelay;
+use crate::tasks::address::listening::local_addresses;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_cluster_tasks::ClientConnections;
 use twinsite_controller::LeaseStopReason;
 use twinsite_floating_ip::{OpenConnection, sending_connections};
 use twinsite_model::FloatingIpName;
+use twinsite_model::spec::FloatingIpSpec;
 use twinsite_proxy::CloseMode;
 
 impl ClientConnections for HostRelay {
@@ -32,21 +33,36 @@ impl ClientConnections for HostRelay {
         self.proxy.drained(ip, keeps).boxed()
     }
 
-    fn sending(&self, address: IpAddr) -> BoxFuture<'_, Vec<OpenConnection>> {
+    fn sending<'a>(&'a self, ip: &'a FloatingIpSpec) -> BoxFuture<'a, Vec<OpenConnection>> {
+        let addresses = local_addresses(&self.spec.load(), ip, self.me);
+        let list = move || {
+            let lists = addresses.into_iter().map(sending_connections);
+            lists.collect::<Result<Vec<_>, _>>()
+        };
+
         async move {
-            let listed = tokio::task::spawn_blocking(move || sending_connections(address)).await;
-            listed
+            let listed = tokio::task::spawn_blocking(list).await;
+            let lists = listed
                 .unwrap_or_else(|error| Err(error.into()))
                 .unwrap_or_else(|error| {
                     tracing::warn!(
-                        %address,
+                        address = ip.label(),
                         %error,
                         "listing the connections failed; the drain may end early"
                     );
                     Vec::new()
-                })
+                });
+
+            // Other programs use a host's own addresses too.
+            let is_client =
+                |it: &OpenConnection| !ip.is_name() || ip.ports.contains(&it.local.port());
+            lists.into_iter().flatten().filter(is_client).collect()
         }
         .boxed()
+    }
+
+    fn keep_in_place(&self, ip: &FloatingIpName) {
+        self.proxy.keep_in_place(ip);
     }
 
     fn close<'a>(

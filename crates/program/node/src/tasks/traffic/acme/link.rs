@@ -125,31 +125,15 @@ impl NodeLink {
             .iter()
             .map(|it| (it.name.as_str(), it.value.as_str()))
             .collect();
-        let missing = |table| {
-            format!(
-                "node {} cannot change DNS records: add [provider.{table}] to its node.toml",
-                self.0.name
-            )
-        };
 
-        match provider {
-            DnsProviderKind::Ovh => {
-                clients
-                    .ovh
-                    .as_ref()
-                    .ok_or_else(|| missing("ovh"))?
-                    .set_txt(&records, adds)
-                    .await
-            }
-            DnsProviderKind::Exec => {
-                clients
-                    .dns
-                    .as_ref()
-                    .ok_or_else(|| missing("dns"))?
-                    .set_txt(&records, adds)
-                    .await
-            }
-        }
+        let Some(client) = clients.dns(provider) else {
+            return Err(format!(
+                "node {} cannot change DNS records: add [provider.{}] to its node.toml",
+                self.0.name,
+                provider.table()
+            ));
+        };
+        client.set_txt(&records, adds).await
     }
 }
 
