@@ -161,35 +161,32 @@ fn short_faults_change_no_record_and_disconnect_nobody_else() {
         return;
     };
     let sites = &cluster.sites;
-    let mut at_owner = cluster.open_tunnel(GRA_PUBLIC);
     let restart = "systemctl restart twinsite-guardian twinsite-node";
+    sites.0.run(GRA, restart);
+    let mut tunnel = cluster.open_tunnel(GRA_PUBLIC);
+    cluster.wait_until_good();
 
     sites.0.run(GRA, "systemctl reload twinsite-node");
     sites.0.run(WITNESS, restart);
     cluster.wait_until_good();
-    assert!(
-        is_open(&mut at_owner),
-        "a reload, and the witness's restart"
-    );
+    assert!(is_open(&mut tunnel), "a reload, and the witness's restart");
 
     sites.filter(GRA, "input", &format!("ip saddr {SBG} drop"));
     sleep(Duration::from_secs(5));
     sites.filter(GRA, "input", "");
-    cluster.wait_until_good();
-    assert!(is_open(&mut at_owner), "a cut between the sites");
+    let healed = Instant::now();
 
     sites.0.run(DESK, "kill $(cat named.pid)");
     sites.wait("an alarm", |it| has_alarm(it, "provider-unable"));
     cluster.start_name_server();
-    assert!(is_open(&mut at_owner), "an unreachable name server");
-
-    // Unlike systemd, the stub would wait for the process from before the reload, which has the tunnel.
-    drop(at_owner);
-    sites.0.run(GRA, restart);
-    cluster.open_tunnel(GRA_PUBLIC);
-    sleep(DECISION_TIME);
+    sleep(DECISION_TIME.saturating_sub(healed.elapsed()));
+    assert!(
+        is_open(&mut tunnel),
+        "a cut, and an unreachable name server"
+    );
 
     let status = sites.wait("an owner", |status| owner(status).is_some());
-    assert_eq!(owner(&status).unwrap(), "gra-1");
+    let history = sites.ask(&["events"]).out;
+    assert_eq!(owner(&status).unwrap(), "gra-1", "{history}");
     assert_eq!(cluster.changes(), 0);
 }

@@ -3,7 +3,6 @@
 //! Clients follow a changed record only as their caches expire. A needless change therefore costs
 //! more than a short outage, and a former owner stays *cached* for one TTL.
 
-use super::owner_state::has_successor;
 use super::placement::RESTART_WAIT;
 use super::provider_calls::{self, Route};
 use crate::evidence::view::View;
@@ -28,9 +27,9 @@ pub(super) fn return_deadline(
 ) -> Option<BootTime> {
     let may_return = matches!(
         reason,
-        Reason::OwnerSilent | Reason::OwnerStopped | Reason::OwnerReleased
+        Reason::OwnerSilent | Reason::OwnerStopped | Reason::OwnerReleased | Reason::OwnerRestarted
     );
-    if !ip.is_name() || !may_return || has_successor(view, owner) {
+    if !ip.is_name() || !may_return {
         return None;
     }
 

@@ -224,8 +224,9 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         return wait(WaitReason::OtherVersion, until);
     }
 
-    if let Some(owner) = owner
-        && let Some(until) = names::return_deadline(view, ip, owner, cause.reason)
+    let return_deadline = owner.and_then(|it| names::return_deadline(view, ip, it, cause.reason));
+    if let Some(until) = return_deadline
+        && !owner.is_some_and(|owner| has_successor(view, owner))
     {
         return wait(WaitReason::OwnerReturn, until);
     }
@@ -269,6 +270,13 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
             }));
         }
     };
+
+    // A process that has just started may report faults that are over a moment later.
+    if let Some(until) = return_deadline
+        && owner.is_some_and(|owner| owner.node != target.node)
+    {
+        return wait(WaitReason::OwnerReturn, until);
+    }
 
     // A process that has given up its token at once gets the next token only after a delay.
     if let Some(until) = retry_at(view, owner, &cause, target.node) {

@@ -2,6 +2,7 @@
 //! failures.
 
 mod move_results;
+mod names;
 mod spare;
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};

@@ -1,7 +1,9 @@
 //! Samples of the results of moves, and of the other additions of their format.
 
 use super::{spec, state_with_writer};
-use crate::spec::{ClusterSpec, Failback, ProviderKind, UpstreamProtocol, UpstreamSpec};
+use crate::spec::{
+    ClusterSpec, DnsProviderKind, Failback, ProviderKind, UpstreamProtocol, UpstreamSpec,
+};
 use crate::{
     Command, Format, Incarnation, MoveResult, NodeId, OperationKind, Reason, State, UpstreamName,
     WallTime,
@@ -49,7 +51,19 @@ pub(crate) fn spec_with_name() -> ClusterSpec {
     spec
 }
 
-pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 9] {
+fn name_at(provider: ProviderKind) -> Command {
+    let mut spec = spec_with_name();
+    spec.floating_ips[0].provider = provider;
+    Command::ApplySpec { spec: spec.into() }
+}
+
+fn challenge_at(service: DnsProviderKind) -> Command {
+    let mut spec = super::acme::spec_with_acme();
+    spec.acme.as_mut().unwrap().dns = Some(service);
+    Command::ApplySpec { spec: spec.into() }
+}
+
+pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 14] {
     let record = |took, failure| Command::RecordMoveResult {
         ip: spec().floating_ips[0].name.clone(),
         node: NodeId(3),
@@ -91,11 +105,26 @@ pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 9] {
     with_patience.routes[0].connect_timeout.0 = Duration::from_secs(300);
 
     [
+        ("apply-spec-with-name", name_at(ProviderKind::Cloudflare)),
         (
-            "apply-spec-with-name",
-            Command::ApplySpec {
-                spec: spec_with_name().into(),
-            },
+            "apply-spec-with-name-at-hetzner",
+            name_at(ProviderKind::HetznerCloud),
+        ),
+        (
+            "apply-spec-with-name-at-server",
+            name_at(ProviderKind::Rfc2136),
+        ),
+        (
+            "apply-spec-with-challenge-at-cloudflare",
+            challenge_at(DnsProviderKind::Cloudflare),
+        ),
+        (
+            "apply-spec-with-challenge-at-hetzner",
+            challenge_at(DnsProviderKind::HetznerCloud),
+        ),
+        (
+            "apply-spec-with-challenge-at-server",
+            challenge_at(DnsProviderKind::Rfc2136),
         ),
         (
             "apply-spec-with-probe-text",

@@ -48,8 +48,10 @@ fn each_tls_option_loads_alone() {
             "tls {\ndns ovh {\napplication_secret SECRET\n}\n}",
             "dns = 'ovh'",
         ),
+        ("tls {\ndns cloudflare SECRET\n}", "dns = 'cloudflare'"),
+        ("tls {\ndns hetzner SECRET\n}", "dns = 'hetzner-cloud'"),
         (
-            "tls {\ndns cloudflare SECRET\npropagation_delay 2m\n}",
+            "tls {\ndns route53 SECRET\npropagation_delay 2m\n}",
             "dns = 'exec'\ndns_delay = '2m'",
         ),
         (

@@ -112,8 +112,8 @@ fn expected(state: &State, spec: &ClusterSpec, site: &SiteName) -> Option<IpAddr
     let owned = |ip: &FloatingIpName| state.owner_site(ip) == Some(&site.name);
     let floating = spec
         .first_entrances()
-        .find(|ip| owned(&ip.name))
-        .and_then(|ip| ip.address);
+        .filter(|ip| owned(&ip.name))
+        .find_map(|ip| ip.address);
     if site.announce == AnnounceMode::Floating {
         floating.or(site.announced_ip)
     } else {

@@ -30,10 +30,10 @@ CertificateSpec: chain key
 ErrorPageSpec: body
 FileCondition: root try_files
 FilesSpec: hide index root try_files
-FloatingIpSpec: address gateway probe_target
+FloatingIpSpec: address gateway probe_target records
 HealthSpec: host
 MatchSpec: hosts methods path_regex paths
-NodeSpec: api http https peer
+NodeSpec: api http https peer public_addresses
 ProbeOverrides: contains host
 RedisSentinelSpec: addresses name
 RedisServerSpec: address
@@ -52,7 +52,9 @@ MailConfig: from to
 MetricsConfig: listen
 OvhSection: endpoint token_endpoint
 RedisEndpointConfig: listen socket
+Rfc2136Section: server
 TlsConfig: ca cert key
+TokenSection: endpoint
 NodeConfig: access_log data";
 
 #[test]
