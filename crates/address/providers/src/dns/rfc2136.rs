@@ -31,6 +31,8 @@ use twinsite_model::{BootTime, WallTime};
 
 /// Timeout of a query, and of the check of the key.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
+/// It allows for one lost packet of the handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The primary name server, and the key that may update it.
 #[derive(Debug, Clone)]
@@ -89,7 +91,7 @@ impl PrimaryServer {
         let Rfc2136Config { host, port, .. } = &self.config;
         let connected = self
             .connector
-            .connect_tcp(host, *port, until.since(boot_now()))
+            .connect_tcp(host, *port, CONNECT_TIMEOUT)
             .await;
         let mut stream =
             DeadlineStream::new(connected.map_err(io::Error::other)?, Some(until), is_sent);

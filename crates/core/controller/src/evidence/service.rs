@@ -77,6 +77,10 @@ fn for_new_clients(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     if ip.is_name() && receiver != owner.node {
         return at_former_owner(view, ip, receiver);
     }
+    // The probes may miss the short time between a crash and the restart.
+    if receiver == owner.node && owner_state::has_crashed(view, ip, owner) {
+        return Service::Down(Failure::Vacant(Some(owner.node)));
+    }
     if ip.provider.is_routed() && (is_gone || receiver != owner.node) {
         return through_provider(view, ip, receiver);
     }

@@ -205,10 +205,7 @@ impl Cause {
                 )
             }
             Self::Provider { ip, nodes, why } => {
-                format!(
-                    "{} could not move {ip} at its provider: {why}",
-                    names(nodes)
-                )
+                format!("{} cannot move {ip} at its provider: {why}", names(nodes))
             }
             Self::NoCertificate { .. } => {
                 let error = state

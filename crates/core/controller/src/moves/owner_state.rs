@@ -67,6 +67,12 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerSt
     OwnerState::Gone(OwnerLoss { reason, evidence })
 }
 
+/// Whether the owner's guardian has seen its process exit, and no later one runs yet.
+pub(crate) fn has_crashed(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> bool {
+    let released_by = view.leader_term.lease_manager.released_by(&ip.name, owner);
+    released_by == Some(ReleaseSource::Guardian) && !has_successor(view, owner)
+}
+
 /// Whether the owner's node runs as a later incarnation.
 pub(crate) fn has_successor(view: &View<'_>, owner: &Owner) -> bool {
     view.state

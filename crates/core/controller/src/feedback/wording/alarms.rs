@@ -141,7 +141,7 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             "See the line `PENDING` in `twinsite status` for the reason.",
         ),
         Alarm::ProviderUnable { ip, node } => (
-            format!("{} could not move {ip} at its provider", name(*node)),
+            format!("{} cannot move {ip} at its provider", name(*node)),
             "See the line `PROVIDER` in `twinsite status` for the reason and the remedy.",
         ),
         Alarm::NodeUnable { ip, node, why } => (

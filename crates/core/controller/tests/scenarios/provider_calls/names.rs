@@ -63,3 +63,20 @@ fn a_lasting_fault_of_a_restarted_owner_costs_it_the_name() {
     cluster.run(12 * SECOND);
     assert_eq!(cluster.provider.to, Some(GRA_2));
 }
+
+#[test]
+fn the_time_between_a_crash_and_the_restart_is_an_outage_although_no_probe_has_failed() {
+    let mut cluster = named();
+    let crashed = cluster.owner().unwrap();
+    cluster.release(&ip(), &crashed, ReleaseSource::Guardian);
+    cluster.run(2 * SECOND);
+
+    let mut first = cluster.report(GRA_1);
+    first.incarnation.0 += 1;
+    cluster.send(Input::Report(Box::new(first)));
+    cluster.run(5 * SECOND);
+
+    let outage = cluster.core.state.outages.last(&ip()).unwrap();
+    let length = outage.ended.unwrap().since(outage.began);
+    assert!((2 * SECOND..3 * SECOND).contains(&length), "{outage:?}");
+}

@@ -681,7 +681,7 @@ fn provider_text(sights: &[v1::ProviderSight], shorten: impl Fn(&str) -> String)
     }
 
     for sight in sights.iter().filter(|sight| !sight.trouble.is_empty()) {
-        let line = format!("{} could not move it: {}", sight.asked_by, sight.trouble);
+        let line = format!("{} cannot move it: {}", sight.asked_by, sight.trouble);
         text.push_str(&format!("  PROVIDER   {}\n", shorten(&line)));
     }
     text
