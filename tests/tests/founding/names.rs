@@ -2,11 +2,11 @@
 //! is behind the address translation of a cloud.
 
 use super::hosts::{DESK, are_possible};
-use super::traffic::{Connection, connect_to, get};
+use super::traffic::{Connection, connect_to, get, serve_all};
 use super::two_sites::{GRA, ROUTER, SBG, TwoSites, WITNESS, has_alarm};
 use super::{SOON, name_server};
 use std::io::{self, Read};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::sleep;
@@ -189,4 +189,52 @@ fn short_faults_change_no_record_and_disconnect_nobody_else() {
     let history = sites.ask(&["events"]).out;
     assert_eq!(owner(&status).unwrap(), "gra-1", "{history}");
     assert_eq!(cluster.changes(), 0);
+}
+
+#[test]
+fn a_wrong_port_forward_a_mistyped_address_and_a_dead_key_are_found_in_time() {
+    let Some(cluster) = NamedCluster::start() else {
+        return;
+    };
+    let sites = &cluster.sites;
+    let has_trouble = |status: &serde_json::Value| status["headline"]["severity"] != "good";
+
+    // The standby's public port leads to a web server that is no node.
+    let forward =
+        "insert rule ip cloud in ip daddr 192.0.2.2 tcp dport 80 dnat to 203.0.113.2:3443";
+    let other = in_namespace(&sites.0.namespace(SBG), || {
+        TcpListener::bind("203.0.113.2:3443")
+    });
+    serve_all(other.unwrap());
+    sites.sh(ROUTER, &format!("nft '{forward}'"));
+    sites.wait("a warning about the standby", has_trouble);
+    assert_ne!(sites.ask(&["switchover", "--to", "sbg"]).code, 0);
+    sites.sh(ROUTER, &format!("nft flush ruleset; {TRANSLATION}"));
+    cluster.wait_until_good();
+
+    let edit = format!("sed '/public_addresses/ s/{GRA_PUBLIC}/203.0.113.19/' meet/cluster.toml");
+    sites.0.run(DESK, &format!("{edit} > mistyped.toml"));
+    let mistyped = sites.0.folder.path().join("mistyped.toml");
+    let refused = sites.ask(&["apply", mistyped.to_str().unwrap(), "--yes"]);
+    assert!(
+        refused.code == 1 && refused.err.contains("switchover"),
+        "{refused:?}"
+    );
+    assert_eq!(cluster.changes(), 0);
+
+    // The name servers still respond, so only a check keeps the refusal in mind. Its finding follows
+    // the error of the call.
+    sites.0.run(
+        DESK,
+        "sed -i 's/c2Vj/d3Jv/' named.conf; kill -HUP $(cat named.pid)",
+    );
+    let has_dead_key = |status: &serde_json::Value| has_alarm(status, "provider-unable");
+    sites
+        .ask(&["switchover", "--to", "sbg", "--no-wait"])
+        .assert_success();
+    sites.wait("the refusal", has_dead_key);
+    sites.wait("the check", |status| {
+        let text = status.to_string();
+        text.contains("copy the key's secret from the server; the name server")
+    });
 }

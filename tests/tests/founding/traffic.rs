@@ -27,12 +27,7 @@ impl TwoSites {
             let listener = in_namespace(&self.0.namespace(host), move || {
                 TcpListener::bind((host, 3443)).unwrap()
             });
-            spawn(move || {
-                listener
-                    .incoming()
-                    .flatten()
-                    .for_each(|stream| drop(spawn(|| serve(stream))));
-            });
+            serve_all(listener);
         }
         self.start();
         self
@@ -118,6 +113,15 @@ fn read_head(connection: &mut Connection) -> io::Result<String> {
         }
     }
     Ok(head)
+}
+
+/// Serves the clients of a listener in the background.
+pub(super) fn serve_all(listener: TcpListener) {
+    spawn(move || {
+        for stream in listener.incoming().flatten() {
+            spawn(|| serve(stream));
+        }
+    });
 }
 
 fn serve(stream: TcpStream) -> io::Result<()> {

@@ -687,6 +687,45 @@ mod sample {
     }
 
     #[test]
+    fn init_names_each_mistake_in_the_options_for_a_name_and_writes_no_file() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("token"), "the-token\n").unwrap();
+        let right = "init --service web --site a=10.8.0.1 --site b=10.8.0.2 --witness c=10.8.0.3 \
+             --instance a=10.8.0.1:3000 --instance b=10.8.0.2:3000 --public a=192.0.2.10 \
+             --public b=198.51.100.10 --dns-name wiki.example.org --dns-service cloudflare \
+             --dns-key-file token";
+        let init = |line: &str| {
+            let mut command = Command::new(program());
+            command.args(line.split(' ')).current_dir(&folder);
+            twinsite_tests::run_command(command)
+        };
+
+        for (part, mistake, message) in [
+            ("--public a=192.0.2.10 ", "", "add --public a=IP"),
+            ("a=192.0.2.10", "c=192.0.2.10", "there is no --site c"),
+            ("198.51.100.10", "192.0.2.10", "192.0.2.10"),
+            (
+                "wiki.example.org",
+                "https://wiki.example.org",
+                "without scheme",
+            ),
+            ("wiki.example.org", "*.example.org", "write a host name"),
+            ("cloudflare", "rfc2136", "add --dns-server"),
+            ("cloudflare", "ovh", "`application_key=`"),
+        ] {
+            let output = init(&right.replace(part, mistake));
+            assert_ne!(output.code, 0, "{output:?}");
+            assert_eq!(output.err.lines().count(), 1, "{output:?}");
+            assert!(output.err.contains(message), "{output:?}");
+            assert!(!folder.path().join("meet").exists(), "{output:?}");
+        }
+
+        init(right).assert_success();
+        let token = folder.path().join("meet/hosts/c-1/credentials/dns.token");
+        assert_eq!(fs::read_to_string(token).unwrap(), "the-token\n");
+    }
+
+    #[test]
     fn every_command_has_help_with_examples() {
         let commands: [&[&str]; 30] = [
             &["demo"],

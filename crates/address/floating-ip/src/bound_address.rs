@@ -82,6 +82,15 @@ impl Entrance {
             }
         }
     }
+
+    /// Returns a public address whose packets cannot arrive at this host.
+    fn missing_address(&self) -> Option<IpAddr> {
+        let Self::Own(public_addresses) = self else {
+            return None;
+        };
+        let mut public = public_addresses().into_iter();
+        public.find(|address| local_address(*address).is_none())
+    }
 }
 
 /// Permission to answer at a routed address, valid while this host serves there.
@@ -281,7 +290,9 @@ impl AddressListeners {
         let opened = self
             .listening
             .open(&addresses, &self.acceptor, &Handle::current());
-        *self.state.closed_port() = self.listening.error();
+        let missing = self.state.entrance.missing_address();
+        let missing = missing.map(|address| AddressProviderError::NoWayTo(address).to_string());
+        *self.state.closed_port() = self.listening.error().or(missing);
         opened?;
         for unwanted in self.listening.take_others(&addresses) {
             unwanted.stop().await;

@@ -44,6 +44,9 @@ pub fn local_address(public: IpAddr) -> Option<IpAddr> {
         return Some(public);
     }
 
+    // An interface that has lost its IPv6 address still has a link-local one.
+    let is_link_local =
+        |source: &IpAddr| matches!(source, IpAddr::V6(v6) if v6.is_unicast_link_local());
     let mut sources = public_addresses().into_iter();
-    sources.find(|source| source.is_ipv4() == public.is_ipv4())
+    sources.find(|source| source.is_ipv4() == public.is_ipv4() && !is_link_local(source))
 }

@@ -133,6 +133,27 @@ pub(crate) fn unservable(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Opti
     })
 }
 
+/// Returns the refusal of a specification that takes a public address from the owner of a name. The
+/// record would get the new address before any probe has tested it.
+pub(crate) fn untested_address(state: &State, wanted: &ClusterSpec) -> Option<String> {
+    let former = state.wanted_spec()?;
+    let mut names = wanted.names().filter(|ip| !ip.is_spare());
+
+    names.find_map(|ip| {
+        let owner = former.node(state.owner(&ip.name)?.node)?;
+        let kept = &wanted.node(owner.id)?.public_addresses;
+        let dropped = owner
+            .public_addresses
+            .iter()
+            .find(|it| !kept.contains(it))?;
+        Some(format!(
+            "`{}` points to {dropped}, which {} would lose; run `twinsite switchover` first, so \
+             that the cluster can test the new address, or use --force",
+            ip.name, owner.name
+        ))
+    })
+}
+
 /// Returns the error of the probes of an upstream or a peer, with the probing nodes. A single
 /// success outweighs them.
 fn failure<'c>(

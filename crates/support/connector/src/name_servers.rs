@@ -74,7 +74,7 @@ impl DnsResponse {
 pub fn possible_zones(name: &str) -> impl DoubleEndedIterator<Item = &str> {
     let parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]);
     let domains = std::iter::once(name).chain(parents);
-    domains.filter(|domain| domain.contains('.') && !domain.starts_with('*'))
+    domains.filter(|domain| domain.contains('.'))
 }
 
 /// Returns the resolvers in `/etc/resolv.conf`.

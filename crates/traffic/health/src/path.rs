@@ -1,7 +1,7 @@
 //! Single probes of a network path. They judge the path, not the server, so any response is a
 //! success.
 
-use crate::exchange::{ProbeError, get};
+use crate::exchange::{ProbeError, ProbeResponse, get};
 use crate::external::WHO_PATH;
 use http::{HeaderName, HeaderValue};
 use std::io::ErrorKind;
@@ -12,6 +12,7 @@ use twinsite_connector::{ConnectError, ConnectTarget, Connector, Purpose};
 
 /// Length of the padding, which a node echoes: three full packets.
 const PADDING_BYTES: usize = 4_400;
+const PADDING_HEADER: HeaderName = HeaderName::from_static("x-twinsite-padding");
 
 /// The point at which a probe of a path failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,24 +73,37 @@ pub async fn probe_padded(
     address: SocketAddr,
     timeout: Duration,
 ) -> Result<(), PathProbeError> {
-    let padding = HeaderValue::from_bytes(&[b'0'; PADDING_BYTES]).into_iter();
-    let headers: Vec<_> = padding
-        .map(|value| (HeaderName::from_static("x-twinsite-padding"), value))
-        .collect();
-    match get(
-        connector,
-        &ConnectTarget::cleartext(address.to_string()),
-        WHO_PATH,
-        &headers,
-        timeout,
-    )
-    .await
-    {
+    match get_padded(connector, address, timeout).await {
         Ok(_) | Err(ProbeError::Closed(_) | ProbeError::Broken(_)) => Ok(()),
         Err(ProbeError::Connect(why)) if why == ErrorKind::ConnectionRefused.to_string() => Ok(()),
         Err(ProbeError::Late(_)) => Err(PathProbeError::Late),
         Err(_) => Err(PathProbeError::Unconnected),
     }
+}
+
+/// Like [`probe_padded`], but only a node's response is a success. A wrong port forward may lead to
+/// a closed port, or to another program.
+pub async fn probe_node(
+    connector: &Connector,
+    address: SocketAddr,
+    timeout: Duration,
+) -> Result<(), PathProbeError> {
+    match get_padded(connector, address, timeout).await {
+        Ok(response) if response.headers.contains_key(PADDING_HEADER) => Ok(()),
+        Err(ProbeError::Late(_)) => Err(PathProbeError::Late),
+        Ok(_) | Err(_) => Err(PathProbeError::Unconnected),
+    }
+}
+
+async fn get_padded(
+    connector: &Connector,
+    address: SocketAddr,
+    timeout: Duration,
+) -> Result<ProbeResponse, ProbeError> {
+    let padding = HeaderValue::from_bytes(&[b'0'; PADDING_BYTES]).into_iter();
+    let headers: Vec<_> = padding.map(|value| (PADDING_HEADER, value)).collect();
+    let target = ConnectTarget::cleartext(address.to_string());
+    get(connector, &target, WHO_PATH, &headers, timeout).await
 }
 
 #[cfg(test)]
@@ -109,6 +123,7 @@ mod tests {
         let closed = socket.local_addr().unwrap();
         assert_eq!(probe_handshake(&connector, closed, LONG).await, Ok(()));
         assert_eq!(probe_padded(&connector, closed, LONG).await, Ok(()));
+        assert!(probe_node(&connector, closed, LONG).await.is_err());
     }
 
     #[tokio::test]

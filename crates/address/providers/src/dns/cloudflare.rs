@@ -65,6 +65,15 @@ struct StoredRecord {
     proxied: Option<bool>,
 }
 
+impl StoredRecord {
+    fn cache_time(&self) -> Duration {
+        match AUTOMATIC_TTL {
+            (code, ttl) if self.ttl == code => ttl,
+            _ => Duration::from_secs(self.ttl.into()),
+        }
+    }
+}
+
 /// The response to a change.
 #[derive(Deserialize)]
 struct Outcome {
@@ -158,14 +167,12 @@ impl Cloudflare {
         stored.retain(|record| record.kind == kind.as_str());
 
         // Clients cache the proxy's address, which a failover does not change.
-        let ttls = stored
-            .iter()
-            .filter(|_| !is_proxied)
-            .map(|record| match AUTOMATIC_TTL {
-                (code, ttl) if record.ttl == code => ttl,
-                _ => Duration::from_secs(record.ttl.into()),
-            });
-        let ttl = ttls.max().unwrap_or_default();
+        let ttl = if is_proxied {
+            Duration::ZERO
+        } else {
+            let ttls = stored.iter().map(StoredRecord::cache_time);
+            ttls.max().unwrap_or_default()
+        };
 
         let records = stored.into_iter().map(|record| Record {
             id: record.id,

@@ -14,6 +14,8 @@ use twinsite_connector::name_servers::{
 
 /// Time after which a server counts as silent. It may have been lost with the owner's site.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of a resolver, which may have to ask several servers.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Age at which a zone's name servers are looked up again, if none of them responds.
 const LOOKUP_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -79,7 +81,7 @@ impl NameServers {
             None => host_resolvers().await,
         };
         let lookups = possible_zones(name)
-            .map(|domain| zone_servers(&resolvers, domain, self.port, QUERY_TIMEOUT));
+            .map(|domain| zone_servers(&resolvers, domain, self.port, LOOKUP_TIMEOUT));
         let mut zones = join_all(lookups).await.into_iter();
         let Some(servers) = zones.find(|servers| !servers.is_empty()) else {
             return former;

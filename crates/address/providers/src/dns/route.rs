@@ -10,7 +10,7 @@ use super::{ChangeLimits, DnsService, NameTargets, Reply, warnings};
 use crate::budget::Priority;
 use crate::pending_call::PendingCall;
 use crate::{RoutedApi, RoutedError, Routing};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -81,7 +81,14 @@ impl NameRoute {
             .to
             .sets()
             .map(|(name, kind)| self.read_set(name, kind, priority));
-        let sightings = try_join_all(reads).await?.concat();
+        let mut results = join_all(reads).await;
+
+        // A mistyped name, which neither a name server nor the service knows, must not hide where
+        // the others point. The preflight check reports it.
+        if results.iter().any(Result::is_ok) {
+            results.retain(|result| !matches!(result, Err(RoutedError::Refused(_))));
+        }
+        let sightings = results.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
         let sets = sightings.iter().map(|it| it.values.as_slice());
         let to = records::common_target(sets, |value| self.to.owner_of(value));
         *self.last_read.lock() = sightings;

@@ -5,8 +5,7 @@ use super::records::{RecordSet, RecordType, ValueOwner};
 use super::{DnsService, NameHost, NameTargets};
 use crate::RoutedError;
 use crate::budget::Priority;
-use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::net::lookup_host;
 use twinsite_model::SiteName;
@@ -36,7 +35,9 @@ pub(super) async fn find(
         }
     }
 
-    if let Some(server) = service.own_server().filter(|_| !to.is_spare) {
+    if !to.is_spare
+        && let Some(server) = service.own_server()
+    {
         let addresses = lookup_host((server, 0)).await.into_iter().flatten();
         if let Some(site) = common_site(&to.hosts, addresses.map(|it| it.ip())) {
             warnings.push(format!(
@@ -107,7 +108,7 @@ async fn weak_name_servers(
     }
 
     let servers = name_servers.look_up(name).await;
-    let site = common_site(&to.hosts, servers.iter().map(|server| server.ip()))?;
+    let site = common_site(&to.hosts, servers.iter().map(SocketAddr::ip))?;
     Some(format!(
         "all name servers of {name} seem to be at {site}, and would be lost with that site; add one \
          elsewhere"
@@ -116,8 +117,13 @@ async fn weak_name_servers(
 
 /// Returns the site that has all these addresses, if one has.
 fn common_site(hosts: &[NameHost], addresses: impl Iterator<Item = IpAddr>) -> Option<&SiteName> {
-    let sites: BTreeSet<_> = addresses.map(|address| site_of(hosts, address)).collect();
-    sites.first().copied()?.filter(|_| sites.len() == 1)
+    only_value(addresses.map(|address| site_of(hosts, address)))?
+}
+
+/// Returns the value that all items have; `None` if they differ, or if there are none.
+fn only_value<T: PartialEq>(mut items: impl Iterator<Item = T>) -> Option<T> {
+    let first = items.next()?;
+    items.all(|item| item == first).then_some(first)
 }
 
 /// Returns the site of the node that has an address, or else the only site with a node in its
@@ -128,8 +134,7 @@ fn site_of(hosts: &[NameHost], address: IpAddr) -> Option<&SiteName> {
             let mut own = host.public_addresses.iter().chain([&host.peer_address]);
             own.any(|own| matches(*own, address))
         };
-        let sites: BTreeSet<_> = hosts.iter().filter(is_there).map(|it| &it.site).collect();
-        sites.first().copied().filter(|_| sites.len() == 1)
+        only_value(hosts.iter().filter(is_there).map(|host| &host.site))
     };
     only_site(|one, other| one == other).or_else(|| only_site(share_network))
 }

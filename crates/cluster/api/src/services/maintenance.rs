@@ -290,6 +290,12 @@ impl MaintenanceService for Service {
         let former = state.wanted_spec();
         let unservable =
             former.and_then(|former| refusal_by_hosts(former, &wanted, &checks, force));
+        let untested = if force {
+            None
+        } else {
+            hosts::untested_address(&state, &wanted)
+        };
+        let unservable = unservable.or(untested);
         warnings.extend(
             former
                 .and_then(|former| profiles::warning(&former.timing(), &wanted.timing(), &checks)),
@@ -407,9 +413,14 @@ impl Service {
     }
 
     /// Asks the nodes about a change of addresses, certificates or timings. Returns the refusal if
-    /// none could serve or lead.
+    /// none could serve or lead, or if a name would get an untested address.
     async fn unservable(&self, wanted: &ClusterSpec, force: bool) -> Option<String> {
-        let former = self.0.backend.local_state().wanted_spec().cloned()?;
+        let state = self.0.backend.local_state();
+        if !force && let Some(refusal) = hosts::untested_address(&state, wanted) {
+            return Some(refusal);
+        }
+
+        let former = state.wanted_spec().cloned()?;
         if !may_be_refused(&former, wanted, force) {
             return None;
         }

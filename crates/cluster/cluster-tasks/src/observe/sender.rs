@@ -29,6 +29,10 @@ pub enum ProbeTarget {
     HandshakeFrom(IpAddr, SocketAddr),
     /// A port of a floating IP, at a candidate's own public address.
     HostPort(SocketAddr),
+    /// Like `Host`, for a name. Its clients use this very address, so a node must respond.
+    NameHost(SocketAddr),
+    /// Like `HostPort`, for a name. The port must be open.
+    NamePort(SocketAddr),
 }
 
 /// The response of a TCP port.

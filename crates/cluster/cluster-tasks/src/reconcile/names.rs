@@ -45,8 +45,10 @@ impl Departures {
         let names = state.spec.iter().flat_map(|spec| spec.names());
 
         for ip in names.filter(|ip| !ip.is_spare()).map(|ip| &ip.name) {
-            let has_arrived = seen.arrivals.of(ip) != Arrival::Pending;
-            let Some(owner) = state.owner(ip).filter(|_| has_arrived) else {
+            if seen.arrivals.of(ip) == Arrival::Pending {
+                continue;
+            }
+            let Some(owner) = state.owner(ip) else {
                 continue;
             };
 

@@ -7,7 +7,7 @@
 //! current token.
 
 use super::contact::Contact;
-use super::grade::{self, Impact, Outside};
+use super::grade::{self, Grade, Impact, Outside};
 use super::view::View;
 use crate::feedback::certificates;
 use crate::moves::{names, owner_state, provider_calls};
@@ -167,13 +167,18 @@ fn at_former_owner(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Servic
         Contact::Awaited { .. } => Service::Unknown,
         Contact::Silent => Service::Down(Failure::Vacant(Some(node))),
         Contact::Heard(_) => {
-            let mut flaws = grade::flaws(view, ip, node).into_iter();
+            // After a change of the owner, the probes have no results for a moment.
+            let flaws = grade::flaws(view, ip, node);
+            let is_untested = flaws.iter().any(|it| it.grade == Grade::Unknown);
+
+            let mut flaws = flaws.into_iter();
             match flaws.find(|it| it.grade.is_impaired_or_dead() && it.impact == Impact::NotServed)
             {
                 Some(flaw) => Service::Down(Failure::Broken {
                     node,
                     why: flaw.why,
                 }),
+                None if is_untested => Service::Unknown,
                 None => served_by(view, ip, node),
             }
         }

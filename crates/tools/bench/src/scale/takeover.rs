@@ -52,7 +52,7 @@ pub(super) async fn measure(
         .spec
         .floating_ips
         .iter()
-        .map(|ip| SocketAddr::new(ip.address.unwrap(), port))
+        .filter_map(|ip| Some(SocketAddr::new(ip.address?, port)))
         .collect();
 
     let pause = (PAUSE_PER_ADDRESS * addresses.len() as u32).max(PAUSE_MIN);

@@ -130,6 +130,18 @@ async fn a_foreign_record_and_a_cname_are_reported_and_left_alone() {
 }
 
 #[tokio::test]
+async fn a_mistyped_name_is_reported_and_holds_no_other_back() {
+    for server in both_servers(&format!("wiki 60 A {LEFT_ADDRESS}")).await {
+        let to = targets(&[NAME, "wiki.exampel.org"]);
+        let route = route_with(&server.client("writer"), to, server.name_servers());
+        assert_lines(&route.preflight_check().await.unwrap(), &["exampel"]);
+
+        move_to(&route, RIGHT).await.unwrap();
+        assert_eq!(target_of(&route).await, Some(RIGHT));
+    }
+}
+
+#[tokio::test]
 async fn the_check_finds_each_wrong_key_and_changes_nothing() {
     for server in both_servers(&format!("wiki 60 A {LEFT_ADDRESS}")).await {
         for (client, cause) in [

@@ -57,7 +57,8 @@ impl MockZone {
 
     fn credential(&self) -> Value {
         let rule = |method| json!({ "method": method, "path": "/domain/zone/example.org/*" });
-        json!({ "status": "validated", "rules": Vec::from_iter(self.granted.iter().map(rule)) })
+        let rules: Value = self.granted.iter().map(rule).collect();
+        json!({ "status": "validated", "rules": rules })
     }
 
     /// An empty filter matches every record.

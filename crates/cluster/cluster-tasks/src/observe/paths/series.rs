@@ -32,9 +32,9 @@ impl PathProbes {
 
     /// Replaces the targets.
     pub(super) fn configure<M: NodeRuntime>(&mut self, targets: &BTreeSet<ProbeTarget>) {
-        let large = targets
-            .iter()
-            .filter(|target| !matches!(target, ProbeTarget::HostPort(_)));
+        let large = targets.iter().filter(|target| {
+            !matches!(target, ProbeTarget::HostPort(_) | ProbeTarget::NamePort(_))
+        });
         let rounds =
             u32::try_from(large.count().div_ceil(TARGETS_PER_INTERVAL)).unwrap_or(u32::MAX);
         self.interval

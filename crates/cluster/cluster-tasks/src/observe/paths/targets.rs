@@ -80,26 +80,38 @@ impl Targets {
                 continue;
             };
 
-            // Prefer the port of the candidate's own HTTP listener. Without one, the floating IP's
-            // port serves too, because a refused connection also proves the path.
-            let main_port = node
-                .http
-                .iter()
-                .find(|at| at.ip() == address)
-                .map_or(port, SocketAddr::port);
-            targets
-                .candidates
-                .insert(node.id, ProbeTarget::Host((address, main_port).into()));
-            // A failure at one port of the floating IP is compared with the same port at this host.
-            for port in ip.ports.iter().filter(|port| **port != main_port) {
-                targets.candidate_ports.insert(
-                    (node.id, *port),
-                    ProbeTarget::HostPort((address, *port).into()),
-                );
+            if ip.is_name() {
+                targets.add_name_host(ip, node.id, (address, port).into());
+            } else {
+                targets.add_host(ip, node, (address, port).into());
             }
         }
 
         targets
+    }
+
+    /// Adds the probes of a candidate's own address. `at` has the floating IP's probe port.
+    fn add_host(&mut self, ip: &FloatingIpSpec, node: &NodeSpec, at: SocketAddr) {
+        // Prefer the candidate's own HTTP listener. Without one, the floating IP's port serves too,
+        // because a refused connection also proves the path.
+        let listener = node.http.iter().find(|own| own.ip() == at.ip());
+        let main = listener.copied().unwrap_or(at);
+        self.candidates.insert(node.id, ProbeTarget::Host(main));
+
+        // A failure at one port of the floating IP is compared with the same port at this host.
+        for &port in ip.ports.iter().filter(|port| **port != main.port()) {
+            let target = ProbeTarget::HostPort((at.ip(), port).into());
+            self.candidate_ports.insert((node.id, port), target);
+        }
+    }
+
+    /// Adds the probes of the address at which a candidate serves a name.
+    fn add_name_host(&mut self, ip: &FloatingIpSpec, node: NodeId, at: SocketAddr) {
+        self.candidates.insert(node, ProbeTarget::NameHost(at));
+        for &port in ip.ports.iter().filter(|port| **port != at.port()) {
+            let target = ProbeTarget::NamePort((at.ip(), port).into());
+            self.candidate_ports.insert((node, port), target);
+        }
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = ProbeTarget> {

@@ -132,7 +132,7 @@ fn check_address(
     if let Some(why) = unusable(address) {
         findings.add(
             key("address"),
-            format!("{} {why}", address),
+            format!("{address} {why}"),
             "write a unicast address",
         );
     }
@@ -149,24 +149,19 @@ fn check_address(
         ProviderKind::Loopback if !address.is_loopback() => findings.add(
             key("provider"),
             format!(
-                "`loopback` cannot move {}, which is not an address of the loopback range",
-                address
+                "`loopback` cannot move {address}, which is not an address of the loopback range"
             ),
             "write an address of 127.0.0.0/8",
         ),
         ProviderKind::Netlink if address.is_loopback() => findings.add(
             key("provider"),
-            format!(
-                "{} is in the loopback range: other hosts cannot reach it",
-                address
-            ),
+            format!("{address} is in the loopback range: other hosts cannot reach it"),
             "write an address of the network that the hosts share, or `provider = \"loopback\"`",
         ),
         provider if provider.needs_calls() && address.is_loopback() => findings.add(
             key("provider"),
             format!(
-                "{} is an address of the loopback range: no provider routes it to a server",
-                address
+                "{address} is an address of the loopback range: no provider routes it to a server"
             ),
             "write the address as the provider lists it, or `provider = \"loopback\"`",
         ),
@@ -213,7 +208,7 @@ fn check_block(
     }
 
     if !block.contains(address) {
-        let problem = format!("{} is not in `{block}`", address);
+        let problem = format!("{address} is not in `{block}`");
         findings.add(
             key,
             problem,
@@ -258,7 +253,7 @@ fn check_gateway(
     } else if gateway.is_ipv4() != address.is_ipv4() {
         findings.add(
             key,
-            format!("{gateway} and {} are of different IP versions", address),
+            format!("{gateway} and {address} are of different IP versions"),
             remedy,
         );
     } else if gateway.is_unspecified()
@@ -298,7 +293,7 @@ fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findin
     if host.is_ipv4() != address.is_ipv4() {
         findings.add(
             key,
-            format!("{host} and {} are of different IP versions", address),
+            format!("{host} and {address} are of different IP versions"),
             remedy,
         );
     } else if target.port() == 0
@@ -331,7 +326,7 @@ fn check_prefix(ip: &FloatingIpSpec, address: IpAddr, key: &str, findings: &mut 
             "add `gateway`, or remove it",
         );
     } else if !prefix.contains(address) {
-        findings.add(key, format!("{} is not in `{prefix}`", address), remedy);
+        findings.add(key, format!("{address} is not in `{prefix}`"), remedy);
     } else if prefix.is_everything() {
         findings.add(
             key,

@@ -40,10 +40,10 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     check_media(spec, findings);
 }
 
-/// Whether this is the full name of a DNS record. Its first label may be a wildcard.
+/// Whether this is the full name of a DNS record. A wildcard is none: it would answer for the other
+/// names, and so hide that they lack their own records.
 pub fn is_record_name(name: &str) -> bool {
-    let host = name.strip_prefix("*.").unwrap_or(name);
-    is_host_name(host) && host.contains('.') && host.parse::<IpAddr>().is_err()
+    is_host_name(name) && name.contains('.') && name.parse::<IpAddr>().is_err()
 }
 
 fn addresses_key(index: usize, node: &NodeSpec) -> String {
@@ -109,7 +109,8 @@ fn check_name(index: usize, ip: &FloatingIpSpec, findings: &mut Findings) {
                 "`{}` is not a full host name",
                 twinsite_diagnostics::one_line(&name)
             ),
-            "write a name like \"meet.example.org\", and an international one as `xn--...`",
+            "write a name like \"meet.example.org\", an international one as `xn--...`, and make a \
+             wildcard a CNAME of such a name",
         );
     }
     if ip.records.len() > RECORDS_MAX {
@@ -197,7 +198,7 @@ mod tests {
         [[floating_ip]]
         name = "public"
         provider = "rfc2136"
-        records = ["Meet.example.org.", "*.example.org"]
+        records = ["Meet.example.org.", "example.org"]
         ports = [80]
     "#;
 
@@ -207,7 +208,7 @@ mod tests {
         let spec = from_toml(&format!("{CLUSTER}[[floating_ip]]\n{spare}")).unwrap();
         let ip = &spec.floating_ips[0];
 
-        assert!(ip.record_names().eq(["meet.example.org", "*.example.org"]));
+        assert!(ip.record_names().eq(["meet.example.org", "example.org"]));
         assert_eq!(ip.main_address_at(&spec.nodes[0]), "192.0.2.1".parse().ok());
         assert_eq!(spec.required_format(), Format::MOVE_RESULTS);
         assert_eq!(from_toml(&to_toml(&spec).unwrap()).unwrap(), spec);
@@ -215,7 +216,7 @@ mod tests {
 
     #[test]
     fn each_wrong_setting_of_a_name_is_named() {
-        let records = r#"records = ["Meet.example.org.", "*.example.org"]"#;
+        let records = r#"records = ["Meet.example.org.", "example.org"]"#;
         let second = |rest: &str| format!("ports = [80]\n[[floating_ip]]\nname = 'x'\n{rest}");
         let same_port = second("provider = 'ovh'\nports = [80]\nrecords = ['x.example.org']");
         let joined = second("joins = 'public'\nprovider = 'fixed'\nnode = 'b-1'\naddress = '::2'");
@@ -224,6 +225,7 @@ mod tests {
         for (from, to, problem) in [
             (records, "", "address: missing"),
             (records, "address = '203.0.113.1'", "moves no address"),
+            (records, "records = ['*.a.org']", "not a full host name"),
             (records, "records = ['meet']", "not a full host name"),
             (records, "records = ['192.0.2.1']", "not a full host name"),
             (records, "records = ['a.org', 'A.org.']", "already used"),

@@ -20,7 +20,7 @@ pub struct NameArguments {
         value_delimiter = ',',
         group = "entrance",
         requires = "dns_service",
-        conflicts_with_all = ["spec", "floating_ip"]
+        conflicts_with_all = ["spec", "floating_ip", "provider"]
     )]
     pub dns_name: Vec<String>,
     /// Service that has the zone

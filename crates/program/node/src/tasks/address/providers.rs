@@ -13,10 +13,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use twinsite_cluster_tasks::{ProviderStatusMap, record_task_progress};
+use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::ProviderFuture;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{
-    BootTime, ClusterSpec, FloatingIpName, ProviderCall, ProviderCallId, WallTime,
+    BootTime, ClusterSpec, FloatingIpName, ProviderCall, ProviderCallId, ProviderCallOutcome,
+    WallTime,
 };
 use twinsite_providers::{NameTargets, NodeServer, RouteTargets, RoutedApi, RoutedError, Routing};
 
@@ -168,6 +170,7 @@ async fn check_periodically(
 
     let mut due = Instant::now();
     let mut modified_at_last_check = None;
+    let mut checked_call = None;
 
     loop {
         sleep(POLL_INTERVAL).await;
@@ -188,6 +191,15 @@ async fn check_periodically(
         if provider_api.is_for_spare() {
             record_task_progress();
             continue;
+        }
+
+        // The reads of a name need no credentials, so only a check shows whether the cause of a
+        // refusal lasts.
+        let last_call = statuses.of::<TokioRuntime>(&ip).call;
+        let was_refused = matches!(last_call, Some((_, ProviderCallOutcome::Refused)));
+        if was_refused && last_call != checked_call && provider_api.is_for_name() {
+            checked_call = last_call;
+            due = Instant::now();
         }
 
         // Changed credentials are checked at once, so that a repair shows soon.
@@ -254,6 +266,10 @@ impl SwappableRoutedApi {
             binding.to = to;
             self.changed.notify_one();
         }
+    }
+
+    fn is_for_name(&self) -> bool {
+        matches!(self.binding.lock().to, Some((_, Destination::Name(_))))
     }
 
     fn is_for_spare(&self) -> bool {

@@ -199,8 +199,10 @@ impl SimNetwork {
                     .map(|(node, _)| node),
                 true,
             ),
-            ProbeTarget::Host(at) => (own_address(at), self.host_probes == HostProbes::Answered),
-            ProbeTarget::HostPort(at) => (own_address(at), false),
+            ProbeTarget::Host(at) | ProbeTarget::NameHost(at) => {
+                (own_address(at), self.host_probes == HostProbes::Answered)
+            }
+            ProbeTarget::HostPort(at) | ProbeTarget::NamePort(at) => (own_address(at), false),
             ProbeTarget::Handshake(_) | ProbeTarget::HandshakeFrom(..) => {
                 // `Unreached` concerns only incoming connections.
                 let fails = |it: Obstacle| {

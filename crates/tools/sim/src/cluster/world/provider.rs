@@ -131,7 +131,9 @@ impl Address {
             (TaskEffect::RoutedTo(node), _) => self.route(Some(*node)),
             (TaskEffect::RoutedElsewhere, _) => self.route(None),
             (TaskEffect::Edited(edits), Some(zone)) => {
-                edits.iter().for_each(|edit| zone.apply(edit));
+                for edit in edits {
+                    zone.apply(edit);
+                }
                 self.follow_records(hosts);
             }
             (TaskEffect::Edited(_) | TaskEffect::Nothing, _) => {}
@@ -232,9 +234,9 @@ impl SimProvider {
         for node in hosts.values_mut().filter(|node| **node == old) {
             *node = new;
         }
-        addresses
-            .values_mut()
-            .for_each(|address| address.follow_records(hosts));
+        for address in addresses.values_mut() {
+            address.follow_records(hosts);
+        }
     }
 
     pub(crate) fn is_name(&self, ip: &FloatingIpName) -> bool {

@@ -10,7 +10,7 @@ use twinsite_cluster_tasks::{
 use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_health::{
     IdentityPage, PathProbeError, probe_handshake, probe_handshake_from, probe_identity,
-    probe_padded,
+    probe_node, probe_padded,
 };
 use twinsite_model::dial::DialMap;
 
@@ -56,21 +56,24 @@ impl ProbeSender for KernelProbeSender {
     }
 
     fn connect(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<(), String>> {
-        // A TCP route would pass a complete connection on to its server.
-        async move {
-            let target = ConnectTarget::cleartext(address.to_string());
-            let probed = self
-                .connector
-                .connect(&target, Purpose::Probe, timeout)
-                .await;
-            probed.map(drop).map_err(|error| error.to_string())
-        }
-        .boxed()
+        connect(&self.connector, address, timeout).boxed()
     }
 
     fn probe_path(&self, target: ProbeTarget, size: ProbeSize) -> BoxFuture<'_, ProbeOutcome> {
         send(&self.connector, target, size).boxed()
     }
+}
+
+/// Opens a connection that no program accepts. A TCP route would pass a complete one on to its
+/// server.
+async fn connect(
+    connector: &Connector,
+    address: SocketAddr,
+    timeout: Duration,
+) -> Result<(), String> {
+    let target = ConnectTarget::cleartext(address.to_string());
+    let probed = connector.connect(&target, Purpose::Probe, timeout).await;
+    probed.map(drop).map_err(|error| error.to_string())
 }
 
 async fn send(connector: &Connector, target: ProbeTarget, size: ProbeSize) -> ProbeOutcome {
@@ -80,6 +83,13 @@ async fn send(connector: &Connector, target: ProbeTarget, size: ProbeSize) -> Pr
         }
         (ProbeTarget::Floating(at, _) | ProbeTarget::Host(at), ProbeSize::Large) => {
             probe_padded(connector, at, PATH_PROBE_TIMEOUT).await
+        }
+        (ProbeTarget::NameHost(at), ProbeSize::Large) => {
+            probe_node(connector, at, PATH_PROBE_TIMEOUT).await
+        }
+        (ProbeTarget::NameHost(at) | ProbeTarget::NamePort(at), _) => {
+            let opened = connect(connector, at, PATH_PROBE_TIMEOUT).await;
+            opened.or(Err(PathProbeError::Unconnected))
         }
         (
             ProbeTarget::Floating(at, _)
