@@ -159,7 +159,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "A node could not move a floating IP at its provider"
+          summary: "A node cannot move a floating IP at its provider"
           runbook: "docs/alarms.md#twinsiteproviderunable"
       - alert: TwinsiteNodeUnable
         expr: max by (job) (twinsite_alarm{alarm="node-unable"}) >= 1

@@ -759,8 +759,8 @@ mod tests {
         ];
         assert_eq!(
             provider_text(&all, str::to_owned),
-            "  provider   routes it to gra-1, seen by wit-1 12 s ago\n  PROVIDER   sbg-1 could \
-             not move it: the key has ended\n"
+            "  provider   routes it to gra-1, seen by wit-1 12 s ago\n  PROVIDER   sbg-1 \
+             cannot move it: the key has ended\n"
         );
         assert_eq!(provider_text(&[], str::to_owned), "");
     }
