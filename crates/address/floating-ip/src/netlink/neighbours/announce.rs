@@ -15,6 +15,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_model::HardwareAddress;
@@ -50,12 +51,23 @@ const TARGET_LINK_LAYER_ADDRESS: u8 = 2;
 const HOP_LIMIT: u32 = 255;
 
 /// Checks in advance that this process may open the socket for announcements.
+///
+/// A success counts for all addresses of the IP version, because the kernel needs many milliseconds
+/// to close a packet socket.
 pub(crate) fn check_permission(address: IpAddr) -> io::Result<()> {
+    static IS_PERMITTED: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
+
+    let is_permitted = &IS_PERMITTED[usize::from(address.is_ipv6())];
+    if is_permitted.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+
     let socket = match address {
         // Without a protocol the socket receives no packets.
         IpAddr::V4(_) => Socket::new(Domain::PACKET, Type::RAW, None),
         IpAddr::V6(_) => Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)),
     };
+    is_permitted.store(socket.is_ok(), Ordering::Relaxed);
     socket.map(drop)
 }
 
