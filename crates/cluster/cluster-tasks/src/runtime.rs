@@ -5,7 +5,9 @@ use crate::single_node::boot_now;
 use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::OnceLock;
+use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 use twinsite_consensus::{AsyncRuntime, TokioRuntime};
 #[cfg(not(test))]
 use twinsite_floating_ip::boot_now;
@@ -18,6 +20,12 @@ pub trait NodeRuntime: AsyncRuntime {
 
     /// Reads the wall clock. Used for display and expiry, never for safety.
     fn wall_now() -> WallTime;
+
+    /// Pauses a periodic check for at most `period`. The checks of a process then run together, so
+    /// that an idle node wakes rarely.
+    fn next_round(period: Duration) -> impl Future<Output = ()> + Send {
+        Self::sleep(period)
+    }
 
     /// Spawns a task on which a lease depends. If the machine has dedicated threads for such tasks,
     /// other tasks cannot delay them.
@@ -56,6 +64,17 @@ impl NodeRuntime for TokioRuntime {
         boot_now()
     }
 
+    /// Waits for the next multiple of `period` since the first call.
+    #[allow(clippy::disallowed_methods, reason = "this is where it comes in")]
+    fn next_round(period: Duration) -> impl Future<Output = ()> + Send {
+        static FIRST_CALL: OnceLock<Instant> = OnceLock::new();
+
+        let now = Instant::now();
+        let elapsed = now.saturating_duration_since(*FIRST_CALL.get_or_init(|| now));
+        let into_period = Duration::from_nanos_u128(elapsed.as_nanos() % period.as_nanos());
+        tokio::time::sleep_until(now - into_period + period)
+    }
+
     fn spawn_urgent<T>(future: T) -> Self::JoinHandle<T::Output>
     where
         T: Future + Send + 'static,
@@ -81,5 +100,33 @@ impl NodeRuntime for TokioRuntime {
             .duration_since(std::time::UNIX_EPOCH)
             .unwrap_or_default();
         WallTime(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the test measures the runtime's timers"
+    )]
+    async fn checks_that_start_apart_end_their_pauses_together_and_never_late() {
+        let period = Duration::from_millis(250);
+        let pause_after = async |delay| {
+            TokioRuntime::sleep(Duration::from_millis(delay)).await;
+            let began = Instant::now();
+            TokioRuntime::next_round(period).await;
+            assert!(began.elapsed() <= period);
+            Instant::now()
+        };
+
+        // Another test may have made the first call, at a later time than this runtime's.
+        TokioRuntime::sleep(Duration::from_hours(1)).await;
+        TokioRuntime::next_round(period).await;
+
+        let (early, late) = tokio::join!(pause_after(10), pause_after(200));
+        assert_eq!(early, late);
     }
 }

@@ -358,7 +358,7 @@ impl<S: OpenConnections, L: SyncTargets, W: ConnectionSync> ConnectionReplicator
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = M::sleep(POLL_INTERVAL) => {}
+                () = M::next_round(POLL_INTERVAL) => {}
             }
         }
     }

@@ -143,7 +143,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             } else {
                 PATH_CHECK_INTERVAL
             };
-            stop.run_until_cancelled(M::sleep(pause)).await;
+            stop.run_until_cancelled(M::next_round(pause)).await;
         }
     }
 

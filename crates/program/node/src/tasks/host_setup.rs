@@ -8,8 +8,8 @@ pub(super) mod ports;
 use super::shared::NodeShared;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
-use twinsite_cluster_tasks::record_task_progress;
+use tokio::time::Instant;
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, Revision};
@@ -35,7 +35,7 @@ impl SpecWatch {
     async fn next(&mut self) -> (Arc<ClusterSpec>, NodeSpec) {
         let due = Instant::now() + RECHECK_INTERVAL;
         loop {
-            sleep(POLL_INTERVAL).await;
+            TokioRuntime::next_round(POLL_INTERVAL).await;
             record_task_progress();
 
             // Before its first quorum, a starting node may have an older state than its files.

@@ -6,7 +6,7 @@
 use super::Raft;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_cluster_tasks::{QuorumWatch, record_task_progress, timing};
+use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_task_progress, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_node_config::config::NodeConfig;
 use twinsite_node_config::founding;
@@ -27,7 +27,7 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
     let mut stored_revision = None;
 
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        TokioRuntime::next_round(INTERVAL).await;
         let state = raft.state();
 
         // Each revision of the specification is stored once, and only with a quorum. Before that, a

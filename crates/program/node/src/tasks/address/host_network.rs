@@ -14,7 +14,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_cluster_tasks::record_task_progress;
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
+use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::{
     ReplyRoute, installed_rules, remove_routed, remove_rules, route_replies,
 };
@@ -115,7 +116,7 @@ impl NetworkReconciler {
                 }
             }
             record_task_progress();
-            tokio::time::sleep(RECONCILE_INTERVAL).await;
+            TokioRuntime::next_round(RECONCILE_INTERVAL).await;
         }
     }
 

@@ -116,7 +116,7 @@ impl Preflight {
             // A new node checks as soon as it has the specification. Otherwise it could be chosen
             // unchecked.
             tokio::select! {
-                () = tokio::time::sleep(CHECK_INTERVAL) => {}
+                () = TokioRuntime::next_round(CHECK_INTERVAL) => {}
                 Ok(_) = changes.next(), if state.spec.is_none() => {}
             }
         }

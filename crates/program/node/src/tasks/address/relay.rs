@@ -25,7 +25,7 @@ use tokio::runtime::Handle;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{
-    ClientTraffic, Relay, RelayKernel, Supervisor, can_keep, record_task_progress,
+    ClientTraffic, NodeRuntime, Relay, RelayKernel, Supervisor, can_keep, record_task_progress,
 };
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::FaultKind;
@@ -329,7 +329,7 @@ impl HostRelay {
     /// order, or at the time limit while their address is elsewhere. Never returns.
     pub(in crate::tasks) async fn review(self, shared: Arc<NodeShared>) {
         loop {
-            tokio::time::sleep(LIMIT_INTERVAL).await;
+            TokioRuntime::next_round(LIMIT_INTERVAL).await;
             self.proxy.close_kept_idle(IDLE_GRACE);
             let state = shared.node.raft.state();
             let is_here = |ip: &_| {
@@ -361,7 +361,7 @@ impl HostRelay {
         let forwards =
             |spec: &ClusterSpec| spec.media.forward && spec.floating_ips.iter().any(can_keep);
         while !(self.is_enabled() && forwards(&self.spec.load())) {
-            tokio::time::sleep(FORWARDING_POLL_INTERVAL).await;
+            TokioRuntime::next_round(FORWARDING_POLL_INTERVAL).await;
         }
 
         let reader = match IceCheckReader::open() {

@@ -229,6 +229,6 @@ pub(crate) async fn report_serving_status(backend: Arc<NodeBackend>, reporter: H
             }
         }
         record_task_progress();
-        tokio::time::sleep(STATUS_INTERVAL).await;
+        TokioRuntime::next_round(STATUS_INTERVAL).await;
     }
 }

@@ -16,7 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use twinsite_cluster_tasks::{PathObservations, record_task_progress, timing, unable_to_serve};
+use twinsite_cluster_tasks::{
+    NodeRuntime, PathObservations, record_task_progress, timing, unable_to_serve,
+};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::NodeId;
 use twinsite_node_config::config::HostConfig;
@@ -118,7 +120,7 @@ impl ReadinessMonitor {
             self.shared.readiness.set_problem(problem.clone());
             log.publish(&self.about, problem, now);
             record_task_progress();
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            TokioRuntime::next_round(CHECK_INTERVAL).await;
         }
     }
 

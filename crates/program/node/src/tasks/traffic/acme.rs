@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 use twinsite_acme::CertificateIssuer;
-use twinsite_cluster_tasks::record_task_progress;
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
+use twinsite_consensus::TokioRuntime;
 use twinsite_model::acme::{AcmeCommand, HostNames, choose_issuer};
 use twinsite_model::spec::AcmeSpec;
 use twinsite_model::{Command, Event, Format};
@@ -56,7 +57,7 @@ pub(crate) fn report(events: &[Event]) {
 async fn appoint_issuer(shared: Arc<NodeShared>) {
     loop {
         record_task_progress();
-        sleep(CHECK_INTERVAL).await;
+        TokioRuntime::next_round(CHECK_INTERVAL).await;
         let state = shared.node.raft.state();
         let is_in_use = state.format >= Format::WEB
             && state.spec.as_ref().is_some_and(|spec| spec.acme.is_some());

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use twinsite_acme::{KeyStore, PrivateKey};
-use twinsite_cluster_tasks::record_task_progress;
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
+use twinsite_consensus::TokioRuntime;
 use twinsite_model::acme::KeyId;
 use twinsite_model::{NodeId, State};
 
@@ -108,7 +109,7 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
 
     loop {
         record_task_progress();
-        sleep(CHECK_INTERVAL).await;
+        TokioRuntime::next_round(CHECK_INTERVAL).await;
         for id in shared.node.raft.state().acme.keys() {
             if !stored_keys.contains(id) && ensure_stored(&shared, store, id).await {
                 stored_keys.insert(id.clone());
