@@ -212,9 +212,22 @@ fn reasons_to_stay(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
 /// Predicts whether the service would survive the loss of the owner's host now. Returns the standby
 /// that would take over with the expected outage, or all reasons why none would. The forecast is
 /// `Unknown` while a new leader awaits the first reports.
-pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Forecast {
+fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Forecast {
+    match failover_target(view, me, ip) {
+        Ok(target) => possible_failover(view, me, ip, target),
+        Err(forecast) => forecast,
+    }
+}
+
+/// Returns the standby that would take over, or else the forecast that says why there is none. It
+/// is much cheaper than [`forecast`], whose times come from the history of all addresses.
+pub(crate) fn failover_target(
+    view: &View<'_>,
+    me: NodeId,
+    ip: &FloatingIpSpec,
+) -> Result<NodeId, Forecast> {
     if view.awaits_first_reports(&view.spec.nodes).is_some() {
-        return Forecast::Unknown;
+        return Err(Forecast::Unknown);
     }
 
     // Rank and check the nodes as the automatic failover from a silent owner would. For an unserved
@@ -255,7 +268,7 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
         let candidate = placement::candidate(view, ip, node, OperationKind::Failover, urgency, &[]);
         match candidate {
             Some(candidate) if candidate.passes() && can_move => {
-                return possible_failover(view, me, ip, node.id);
+                return Ok(node.id);
             }
             Some(candidate) => {
                 // Only the rule results of the best candidate are shown.
@@ -281,10 +294,10 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     if why.is_empty() {
         why.push("no other node may own the address".to_owned());
     }
-    Forecast::Impossible {
+    Err(Forecast::Impossible {
         rules: best_rule_results,
         why,
-    }
+    })
 }
 
 /// Predicts the outage of a failover to `target`. After a crash of the owner's process, its host

@@ -169,9 +169,9 @@ fn rehearsal_obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
 fn failover_obstacle(view: &View<'_>, me: NodeId) -> Option<String> {
     view.spec
         .first_entrances()
-        .find_map(|ip| match explain::forecast(view, me, ip) {
-            Forecast::Impossible { why, .. } => why.into_iter().next(),
-            Forecast::Possible { .. } | Forecast::Unknown => None,
+        .find_map(|ip| match explain::failover_target(view, me, ip) {
+            Err(Forecast::Impossible { why, .. }) => why.into_iter().next(),
+            Ok(_) | Err(_) => None,
         })
 }
 
