@@ -202,6 +202,8 @@ impl Connector {
         connected
     }
 
+    /// The futures of TLS and of the discovery are large. They are boxed, so that a plain
+    /// connection does not allocate and copy them.
     async fn handshake(
         &self,
         stream: Socket,
@@ -216,7 +218,7 @@ impl Connector {
             }
             UpstreamProtocol::Https => {
                 let (config, name) = self.trust.of(target).map_err(ConnectError::Tls)?;
-                let shaken = TlsConnector::from(config).connect(name, stream).await;
+                let shaken = Box::pin(TlsConnector::from(config).connect(name, stream)).await;
                 let stream = shaken.map_err(|error| ConnectError::Tls(error.to_string()))?;
                 Ok((Stream::Right(Box::new(stream)), HttpVersion::Http1))
             }
@@ -225,7 +227,7 @@ impl Connector {
             }
             UpstreamProtocol::H2c => match self.discovered.known(&target.address) {
                 Some(speaks) => Ok((Stream::Left(stream), http_version(speaks))),
-                None => self.discover(target, opener, stream, timeout).await,
+                None => Box::pin(self.discover(target, opener, stream, timeout)).await,
             },
         }
     }

@@ -108,15 +108,7 @@ async fn serve_admitted(
     phases.mark_changed(); // also see a phase that was set before subscribing
     let deadline = Instant::now() + head_timeout;
 
-    // Boxed, so that the handshake state is not kept for the whole connection.
-    let negotiation = Box::pin(handshake(
-        &core,
-        io,
-        ends,
-        role,
-        &limits.proxy_protocol_from,
-        deadline,
-    ));
+    let negotiation = handshake(&core, io, ends, role, &limits.proxy_protocol_from, deadline);
     let negotiated = tokio::select! {
         biased;
         negotiated = negotiation => negotiated,

@@ -1,5 +1,7 @@
 //! The first steps on a connection: the PROXY protocol header from a load balancer, the choice of a
 //! TCP route, and TLS.
+//!
+//! The larger steps are boxed, so that a connection does not keep their memory.
 
 use super::client_hello::{self, Hello, HelloError};
 use super::client_io::{ClientIo, ClientTimeouts};
@@ -90,7 +92,7 @@ pub(crate) async fn handshake(
         .iter()
         .any(|prefix| prefix.contains(peer.ip().to_canonical()));
     if is_balancer {
-        let named = proxy_protocol::read(&mut io)
+        let named = Box::pin(proxy_protocol::read(&mut io))
             .await
             .inspect_err(|_| count_failure("proxy_protocol"))?;
 
@@ -120,13 +122,14 @@ pub(crate) async fn handshake(
         PortRole::Https => None,
         // An older node probes a port by connecting and closing without data.
         PortRole::Tcp
-            if core.admission.may_be_probe(peer.ip()) && closes_at_once(&mut io).await =>
+            if core.admission.may_be_probe(peer.ip())
+                && Box::pin(closes_at_once(&mut io)).await =>
         {
             return Err(HandshakeError::Probe);
         }
         // Without TLS, there is no server name, so the port alone chooses the route.
         PortRole::Tcp => Some(Hello::default()),
-        PortRole::SharedTls => Some(client_hello::read(&mut io, client, deadline).await?),
+        PortRole::SharedTls => Some(Box::pin(client_hello::read(&mut io, client, deadline)).await?),
     };
 
     let route = hello.and_then(|hello| {
@@ -139,12 +142,13 @@ pub(crate) async fn handshake(
     let (stream, protocol) = match route {
         None if role == PortRole::Tcp => return Err(HandshakeError::NoRoute),
         None => {
-            let stream = accept_tls(io, client, core.tls.acceptor(), core).await?;
+            let stream = Box::pin(accept_tls(io, client, core.tls.acceptor(), core)).await?;
             let protocol = http(stream.get_ref().1.alpn_protocol() == Some(HTTP_2));
             (ClientStream::Right(stream), protocol)
         }
         Some(route) if route.tls == Some(TlsMode::Terminate) => {
-            let stream = accept_tls(io, client, &core.tls.acceptor_for(&route.alpn), core).await?;
+            let acceptor = core.tls.acceptor_for(&route.alpn);
+            let stream = Box::pin(accept_tls(io, client, &acceptor, core)).await?;
             (
                 ClientStream::Right(stream),
                 Protocol::Tcp(route.name.clone()),

@@ -211,7 +211,7 @@ impl Pool {
             HttpVersion::Http2 => {
                 // The connector remembers that this target speaks HTTP/2. After a failed handshake,
                 // it must find that out again.
-                let started = Http2Connection::start(stream, head_bytes_max).await;
+                let started = Box::pin(Http2Connection::start(stream, head_bytes_max)).await;
                 let pooled = started.inspect_err(|_| self.connector.invalidate(target))?;
 
                 let settings = tokio::time::timeout(timeout, pooled.settings()).await;
