@@ -1,4 +1,7 @@
 //! The node's side of the guardian protocol: reports held addresses and sends heartbeats.
+//!
+//! The guardian kills a silent node only near a lease's deadline. A node whose renewals arrive in
+//! time therefore sends no heartbeat.
 
 use super::protocol::{Frame, WATCHED, encode};
 use super::{GuardianError, HeldAddress, socket_path};
@@ -10,17 +13,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
+use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use twinsite_floating_ip::boot_now;
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
 /// Timeout for the guardian to acknowledge a new connection.
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Heartbeat interval while no address is held.
-const IDLE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// Longest heartbeat interval.
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// Shortest heartbeat interval: one tick of the runtime's timer plus a margin for the scheduler.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// Heartbeats per slack. The guardian treats half a slack of silence as a hang.
 const HEARTBEATS_PER_SLACK: u32 = 5;
+/// Number of slacks before a deadline at which the heartbeats begin. The guardian needs them from
+/// one slack before it.
+const SLACKS_WITH_HEARTBEATS: u32 = 2;
 /// Lowest descriptor of the connection. It is above the node's devices, and below the usual limit
 /// on open files.
 const HIGH_DESCRIPTOR: i32 = 1_000;
@@ -51,13 +59,14 @@ impl GuardianConnection {
         let state = Arc::new(ClientState {
             stream: self.0,
             held: Mutex::default(),
+            sooner_heartbeat: Notify::new(),
             lost,
         });
 
         {
             let mut held = state.held();
             for (holding, until, slack) in holds {
-                held.insert(holding.ip.clone(), (holding.token, slack));
+                held.insert(holding.ip.clone(), HeldLease::new(&holding, until, slack));
                 state.send(
                     &held,
                     &Frame::Holding {
@@ -82,10 +91,37 @@ impl GuardianConnection {
 #[derive(Debug)]
 struct ClientState {
     stream: UnixStream,
-    /// The token and slack of each held address. Locked while a frame is written, so that frames
-    /// never interleave.
-    held: Mutex<BTreeMap<FloatingIpName, (Token, Duration)>>,
+    /// Locked while a frame is written, so that frames never interleave.
+    held: Mutex<BTreeMap<FloatingIpName, HeldLease>>,
+    /// Notified when the next heartbeat may be due sooner than planned.
+    sooner_heartbeat: Notify,
     lost: CancellationToken,
+}
+
+/// The lease of a held address, as the guardian was told.
+#[derive(Debug, Clone, Copy)]
+struct HeldLease {
+    token: Token,
+    until: BootTime,
+    slack: Duration,
+}
+
+impl HeldLease {
+    const fn new(holding: &HeldAddress, until: BootTime, slack: Duration) -> Self {
+        Self {
+            token: holding.token,
+            until,
+            slack,
+        }
+    }
+
+    /// Returns the longest pause between the frame at `now` and the next heartbeat.
+    fn heartbeat_pause(&self, now: BootTime) -> Duration {
+        let interval = (self.slack / HEARTBEATS_PER_SLACK)
+            .clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
+        let until_first = self.until.since(now + self.slack * SLACKS_WITH_HEARTBEATS);
+        until_first.max(interval)
+    }
 }
 
 impl GuardianClient {
@@ -126,7 +162,16 @@ impl GuardianClient {
         slack: Duration,
     ) -> Result<(), GuardianError> {
         let mut held = self.state.held();
-        held.insert(holding.ip.clone(), (holding.token, slack));
+        let lease = HeldLease::new(&holding, until, slack);
+        let former = held.insert(holding.ip.clone(), lease);
+
+        // A plain renewal only postpones the heartbeats, which their task learns when it wakes.
+        let is_renewal =
+            former.is_some_and(|former| former.slack == slack && former.until <= until);
+        if !is_renewal {
+            self.state.sooner_heartbeat.notify_one();
+        }
+
         self.state.send(
             &held,
             &Frame::Holding {
@@ -140,7 +185,7 @@ impl GuardianClient {
     /// Reports that an address was released and verified absent.
     pub fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError> {
         let mut held = self.state.held();
-        held.retain(|name, (held, _)| name != ip || *held != token);
+        held.retain(|name, lease| name != ip || lease.token != token);
         self.state.send(
             &held,
             &Frame::Released {
@@ -157,7 +202,7 @@ impl GuardianClient {
 }
 
 impl ClientState {
-    fn held(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, (Token, Duration)>> {
+    fn held(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, HeldLease>> {
         self.held.lock()
     }
 
@@ -187,19 +232,21 @@ fn with_high_descriptor(stream: UnixStream) -> io::Result<UnixStream> {
 /// Sends heartbeats, and detects the loss of the guardian.
 async fn send_heartbeats(state: Arc<ClientState>, stop: CancellationToken) {
     loop {
-        let slack = state.held().values().map(|(_, slack)| *slack).min();
-        let interval = slack.map_or(IDLE_HEARTBEAT_INTERVAL, |slack| {
-            (slack / HEARTBEATS_PER_SLACK)
-                .max(HEARTBEAT_INTERVAL_MIN)
-                .min(IDLE_HEARTBEAT_INTERVAL)
-        });
+        let now = boot_now();
+        let pause = state
+            .held()
+            .values()
+            .map(|lease| lease.heartbeat_pause(now))
+            .min();
+
         tokio::select! {
             () = stop.cancelled() => return,
             () = closed(&state.stream) => {
                 state.lost.cancel();
                 return;
             }
-            () = tokio::time::sleep(interval) => {}
+            () = state.sooner_heartbeat.notified() => {}
+            () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
 
         let held = state.held();
@@ -220,6 +267,43 @@ async fn closed(stream: &UnixStream) {
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => return,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::watched_process::WatchedProcess;
+
+    const MILLISECOND: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn heartbeats_are_few_and_keep_a_live_holder_alive_until_its_deadline() {
+        let holding = HeldAddress {
+            ip: FloatingIpName::new("public").unwrap(),
+            addresses: Vec::new(),
+            interface: None,
+            token: Token::new(1, 1),
+        };
+
+        for (lease_ms, slack_ms) in [(300, 20), (3_000, 100), (150, 100), (30_000, 100)] {
+            let slack = slack_ms * MILLISECOND;
+            let lease = HeldLease::new(&holding, BootTime(lease_ms * MILLISECOND), slack);
+            let mut watched = WatchedProcess::default();
+            watched.holding(holding.clone(), lease.until, slack);
+
+            let mut heartbeats = 0;
+            let mut due = BootTime::default();
+            for now in (0..lease_ms).map(|ms| BootTime(ms * MILLISECOND)) {
+                assert!(!watched.must_kill(now), "{lease:?} at {now:?}");
+                if now >= due {
+                    heartbeats += 1;
+                    watched.alive(now);
+                    due = now + lease.heartbeat_pause(now);
+                }
+            }
+            assert!(heartbeats <= 11, "{lease:?}: {heartbeats}");
         }
     }
 }
