@@ -57,8 +57,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RECORD_PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
 /// Timeout for a write of the record, where the guardian waits for one.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Silence after which the guardian checks whether a holder is exiting. It is longer than the pause
-/// between heartbeats.
+/// Interval at which the guardian checks whether a silent holder is exiting.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -72,6 +71,9 @@ pub struct GuardianConfig {
 pub trait ReleaseObserver: Send + Sync + 'static {
     /// Called once per token, after its holder has exited and the address was verified free.
     fn ended(&self, ended: EndedToken);
+
+    /// Called whenever a process reports that it holds an address, which it does at each renewal.
+    fn holding(&self) {}
 
     /// Called when the guardian starts to accept connections. The program then reports readiness to
     /// the service manager.
@@ -455,7 +457,7 @@ impl Watch {
                     }
                 },
                 () = sleep(until_check.unwrap_or_default()), if until_check.is_some() => {
-                    // Missing heartbeats can reveal a crash before the exit has closed this
+                    // The process's state reveals a crash before the exit has closed this
                     // connection.
                     let is_silent = self.watched.is_silent_for(EXIT_CHECK_INTERVAL, boot_now());
                     if is_silent && self.can_release_before_exit() {
@@ -533,6 +535,7 @@ impl Watch {
                 until,
                 slack,
             } => {
+                self.context.releases.holding();
                 let is_extension = self.watched.has(&holding);
                 self.watched.holding(holding, until, slack);
                 if is_extension && Instant::now() < self.next_record {

@@ -74,7 +74,7 @@ pub use relay::{
     Relay, RelayChannel, RelayDialer, RelayEnd, RelayKernel, RelayMessage, TcpHeader, can_keep,
     model_packet, relay_timeout,
 };
-pub use runtime::{NodeRuntime, set_urgent_runtime, urgent_runtime};
+pub use runtime::{NodeRuntime, rounds, set_urgent_runtime, urgent_runtime};
 pub use supervise::{Supervisor, TaskFailure, TaskStatus, record_task_progress};
 pub use timing::timing;
 pub use wiring::TaskInputs;

@@ -7,7 +7,7 @@ use std::future::Future;
 use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::time::Instant;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
 use twinsite_consensus::{AsyncRuntime, TokioRuntime};
 #[cfg(not(test))]
 use twinsite_floating_ip::boot_now;
@@ -59,20 +59,32 @@ pub fn urgent_runtime() -> Handle {
     URGENT.get().cloned().unwrap_or_else(Handle::current)
 }
 
+/// Returns the last multiple of `period` since the process's first call.
+#[allow(clippy::disallowed_methods, reason = "this is where it comes in")]
+fn start_of_round(period: Duration) -> Instant {
+    static FIRST_CALL: OnceLock<Instant> = OnceLock::new();
+
+    let now = Instant::now();
+    let elapsed = now.saturating_duration_since(*FIRST_CALL.get_or_init(|| now));
+    now - Duration::from_nanos_u128(elapsed.as_nanos() % period.as_nanos())
+}
+
+/// Returns a timer that ticks immediately, and then with [`NodeRuntime::next_round`].
+#[allow(clippy::disallowed_methods, reason = "this is where it comes in")]
+pub fn rounds(period: Duration) -> Interval {
+    let mut ticks = tokio::time::interval_at(start_of_round(period), period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    ticks
+}
+
 impl NodeRuntime for TokioRuntime {
     fn boot_now() -> BootTime {
         boot_now()
     }
 
-    /// Waits for the next multiple of `period` since the first call.
     #[allow(clippy::disallowed_methods, reason = "this is where it comes in")]
     fn next_round(period: Duration) -> impl Future<Output = ()> + Send {
-        static FIRST_CALL: OnceLock<Instant> = OnceLock::new();
-
-        let now = Instant::now();
-        let elapsed = now.saturating_duration_since(*FIRST_CALL.get_or_init(|| now));
-        let into_period = Duration::from_nanos_u128(elapsed.as_nanos() % period.as_nanos());
-        tokio::time::sleep_until(now - into_period + period)
+        tokio::time::sleep_until(start_of_round(period) + period)
     }
 
     fn spawn_urgent<T>(future: T) -> Self::JoinHandle<T::Output>
@@ -128,5 +140,12 @@ mod tests {
 
         let (early, late) = tokio::join!(pause_after(10), pause_after(200));
         assert_eq!(early, late);
+
+        TokioRuntime::sleep(Duration::from_millis(70)).await;
+        let mut ticks = rounds(period);
+        ticks.tick().await;
+        assert_eq!(Instant::now(), late + Duration::from_millis(70));
+        ticks.tick().await;
+        assert_eq!(Instant::now(), late + period);
     }
 }

@@ -10,10 +10,12 @@ use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::{PeerRpc as _, broadcast_releases};
+use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _, broadcast_releases};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Release, ReleaseSource};
 use twinsite_guardian::{EndedToken, GuardianConfig, ReleaseObserver};
@@ -28,6 +30,8 @@ use twinsite_scheduling::raise_thread_priority;
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval of the pings that keep connections open, so that a release needs no handshake.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while the node holds no address, so that no release can be due.
+const STANDBY_PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Pause after the start of a broadcast. Addresses that become free meanwhile share the next one.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
@@ -69,7 +73,8 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         tokio::spawn(service_manager::send_watchdog_pings().boxed());
         // Any voter may lead when a release is due. These tasks keep the connections open and the
         // list of members current.
-        tokio::spawn(keep_warm(peers.clone(), stop.clone()).boxed());
+        let has_held = Arc::new(AtomicBool::new(false));
+        tokio::spawn(keep_warm(peers.clone(), Arc::clone(&has_held), stop.clone()).boxed());
         tokio::spawn(follow_members(data.clone(), peers.clone()).boxed());
 
         // The queue lets the guardian report a release without waiting for the network.
@@ -78,6 +83,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         let releases = Arc::new(ReleaseBroadcaster {
             me: loaded.me.id,
             queue,
+            has_held,
         });
         twinsite_guardian::run(&GuardianConfig { data }, releases, stop).await?;
         Ok(())
@@ -89,11 +95,17 @@ struct ReleaseBroadcaster {
     me: NodeId,
     /// Bounded by the number of addresses that the node held.
     queue: mpsc::UnboundedSender<Release>,
+    /// Whether the node has held an address since [`keep_warm`] last looked.
+    has_held: Arc<AtomicBool>,
 }
 
 impl ReleaseObserver for ReleaseBroadcaster {
     fn guarding(&self) {
         service_manager::ready("guarding");
+    }
+
+    fn holding(&self) {
+        self.has_held.store(true, Ordering::Relaxed);
     }
 
     /// Queues a release. The guardian calls this once the holder has exited and the address is
@@ -147,19 +159,28 @@ async fn follow_members(data: PathBuf, peers: PeerClient) {
             peers.update(&known.spec);
             read_at = modified;
         }
-        tokio::time::sleep(PING_INTERVAL).await;
+        TokioRuntime::next_round(PING_INTERVAL).await;
     }
 }
 
-async fn keep_warm(peers: PeerClient, stop: CancellationToken) {
+async fn keep_warm(peers: PeerClient, has_held: Arc<AtomicBool>, stop: CancellationToken) {
+    let mut standby_ping_at = Instant::now();
     loop {
-        let nodes = peers.all_nodes().into_iter();
-        let pinged: FuturesUnordered<_> =
-            nodes.map(|node| peers.ping(node, PING_TIMEOUT)).collect();
-        drop(pinged.collect::<Vec<_>>().await);
+        if has_held.swap(false, Ordering::Relaxed) || Instant::now() >= standby_ping_at {
+            let nodes = peers.all_nodes().into_iter();
+            let pings: FuturesUnordered<_> =
+                nodes.map(|node| peers.ping(node, PING_TIMEOUT)).collect();
+            let results: Vec<_> = pings.collect().await;
+
+            // A connection that has failed is opened again at the full pace.
+            if results.iter().all(Result::is_ok) {
+                standby_ping_at = Instant::now() + STANDBY_PING_INTERVAL;
+            }
+        }
+
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(PING_INTERVAL) => {}
+            () = TokioRuntime::next_round(PING_INTERVAL) => {}
         }
     }
 }

@@ -16,7 +16,9 @@ pub use media::{
     MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media,
     stale_announcement_age,
 };
-pub use path::{PathProbeError, probe_handshake, probe_handshake_from, probe_node, probe_padded};
+pub use path::{
+    Padding, PathProbeError, probe_handshake, probe_handshake_from, probe_node, probe_padded,
+};
 pub use upstream::{
     FailureStreak, HealthFailure, HealthStatus, HealthStatuses, SiteSilence, UpstreamProbes,
     UpstreamTarget,

@@ -10,9 +10,24 @@ use std::time::Duration;
 use tokio::net::TcpSocket;
 use twinsite_connector::{ConnectError, ConnectTarget, Connector, Purpose};
 
-/// Length of the padding, which a node echoes: three full packets.
-const PADDING_BYTES: usize = 4_400;
 const PADDING_HEADER: HeaderName = HeaderName::from_static("x-twinsite-padding");
+
+/// The padding of a probe, which a node echoes. A full packet is that of an Ethernet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Padding {
+    OnePacket,
+    ThreePackets,
+}
+
+impl Padding {
+    /// The other headers of a probe add more than 100 bytes.
+    fn value(self) -> &'static [u8] {
+        match self {
+            Self::OnePacket => &[b'0'; 1_400],
+            Self::ThreePackets => &[b'0'; 4_400],
+        }
+    }
+}
 
 /// The point at which a probe of a path failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,9 +86,10 @@ pub async fn probe_handshake_from(
 pub async fn probe_padded(
     connector: &Connector,
     address: SocketAddr,
+    padding: Padding,
     timeout: Duration,
 ) -> Result<(), PathProbeError> {
-    match get_padded(connector, address, timeout).await {
+    match get_padded(connector, address, padding, timeout).await {
         Ok(_) | Err(ProbeError::Closed(_) | ProbeError::Broken(_)) => Ok(()),
         Err(ProbeError::Connect(why)) if why == ErrorKind::ConnectionRefused.to_string() => Ok(()),
         Err(ProbeError::Late(_)) => Err(PathProbeError::Late),
@@ -86,9 +102,10 @@ pub async fn probe_padded(
 pub async fn probe_node(
     connector: &Connector,
     address: SocketAddr,
+    padding: Padding,
     timeout: Duration,
 ) -> Result<(), PathProbeError> {
-    match get_padded(connector, address, timeout).await {
+    match get_padded(connector, address, padding, timeout).await {
         Ok(response) if response.headers.contains_key(PADDING_HEADER) => Ok(()),
         Err(ProbeError::Late(_)) => Err(PathProbeError::Late),
         Ok(_) | Err(_) => Err(PathProbeError::Unconnected),
@@ -98,9 +115,10 @@ pub async fn probe_node(
 async fn get_padded(
     connector: &Connector,
     address: SocketAddr,
+    padding: Padding,
     timeout: Duration,
 ) -> Result<ProbeResponse, ProbeError> {
-    let padding = HeaderValue::from_bytes(&[b'0'; PADDING_BYTES]).into_iter();
+    let padding = HeaderValue::from_bytes(padding.value()).into_iter();
     let headers: Vec<_> = padding.map(|value| (PADDING_HEADER, value)).collect();
     let target = ConnectTarget::cleartext(address.to_string());
     get(connector, &target, WHO_PATH, &headers, timeout).await
@@ -122,8 +140,15 @@ mod tests {
         socket.bind("127.44.9.1:0".parse().unwrap()).unwrap();
         let closed = socket.local_addr().unwrap();
         assert_eq!(probe_handshake(&connector, closed, LONG).await, Ok(()));
-        assert_eq!(probe_padded(&connector, closed, LONG).await, Ok(()));
-        assert!(probe_node(&connector, closed, LONG).await.is_err());
+        assert_eq!(
+            probe_padded(&connector, closed, Padding::OnePacket, LONG).await,
+            Ok(())
+        );
+        assert!(
+            probe_node(&connector, closed, Padding::OnePacket, LONG)
+                .await
+                .is_err()
+        );
     }
 
     #[tokio::test]
@@ -144,6 +169,7 @@ mod tests {
         let probed = probe_padded(
             &connector,
             listener.local_addr().unwrap(),
+            Padding::ThreePackets,
             Duration::from_secs(1),
         )
         .await;

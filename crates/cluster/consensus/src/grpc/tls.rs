@@ -20,7 +20,9 @@ use twinsite_membership::{MemberConnector, MembershipCheck};
 
 /// Timeout for establishing a TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Silence after which a call also sends a keep-alive ping. It exceeds the second between the pings
+/// of nodes, which would otherwise each send one.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(1_100);
 /// Timeout of a keep-alive ping. It covers two retransmissions to a distant peer.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 

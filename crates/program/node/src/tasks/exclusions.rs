@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-use twinsite_cluster_tasks::record_task_progress;
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
+use twinsite_consensus::TokioRuntime;
 use twinsite_membership::MembershipCheck;
 use twinsite_node_config::exclusions_file;
 
@@ -70,6 +71,6 @@ pub(crate) async fn follow_stored(data: PathBuf, check: MembershipCheck) {
             check.exclude(&exclusions);
             read_at = modified;
         }
-        sleep(READ_INTERVAL).await;
+        TokioRuntime::next_round(READ_INTERVAL).await;
     }
 }

@@ -7,7 +7,7 @@ use crate::error::NodeError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_cluster_tasks::record_task_progress;
+use twinsite_cluster_tasks::{record_task_progress, rounds};
 use twinsite_consensus::{MembershipError, PeerConflict};
 use twinsite_controller::FaultKind;
 use twinsite_model::{ClusterSpec, NodeId};
@@ -33,7 +33,7 @@ pub(super) async fn wait_for_founding(loaded: &HostConfig, raft: &Raft) -> Resul
 /// Reports the members that this node rejects. Never returns. Only the leader does, so that there
 /// is one alarm.
 pub(super) async fn report_conflicts(shared: Arc<NodeShared>) {
-    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
+    let mut ticks = rounds(CHECK_INTERVAL);
     loop {
         record_task_progress();
         ticks.tick().await;

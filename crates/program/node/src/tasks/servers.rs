@@ -37,8 +37,11 @@ use twinsite_consensus::grpc::{PeerCheck, listen_with_small_segments, service};
 use twinsite_model::Principal;
 use twinsite_node_config::config::HostConfig;
 
-/// Keep-alive interval and timeout.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// Silence after which the API pings a client. The streams of a vanished client then end.
+const API_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The same for peers. It only frees dead connections, because each caller watches its own.
+const PEER_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent requests on one connection of a peer.
 const CONCURRENCY_MAX: usize = 256;
 /// Maximum streams on one connection to the API: all watches of a node, and 256 other calls.
@@ -167,7 +170,7 @@ fn start_peer_server(
         ),
     };
 
-    let peers = server()
+    let peers = server(PEER_KEEP_ALIVE_INTERVAL)
         .concurrency_limit_per_connection(CONCURRENCY_MAX)
         .layer(InterceptorLayer::new(
             callers.clone().interceptor(Port::Peer),
@@ -244,7 +247,7 @@ fn start_api_server(
 
     // Unlike the peer server, this one has no concurrency limit, whose queue would hold unchecked
     // requests. The routes limit the calls of each certificate instead.
-    let api = server()
+    let api = server(API_KEEP_ALIVE_INTERVAL)
         .max_concurrent_streams(API_STREAMS_MAX)
         .accept_http1(true)
         .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
@@ -316,9 +319,9 @@ fn with_reflection(routes: Routes) -> Result<Routes, NodeError> {
 }
 
 /// Returns a server builder for connections accepted by [`secured`].
-fn server() -> Server {
+fn server(keep_alive_interval: Duration) -> Server {
     Server::builder()
         .tcp_nodelay(true)
-        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_INTERVAL))
+        .http2_keepalive_interval(Some(keep_alive_interval))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
 }

@@ -1,5 +1,5 @@
-//! Judges a network path by probes of several full packets. Unlike small probes, they find heavy
-//! loss and MTU black holes.
+//! Judges a network path by probes of full packets. Unlike small probes, they find heavy loss and
+//! MTU black holes.
 
 use crate::runtime::NodeRuntime;
 use std::collections::VecDeque;
@@ -32,6 +32,9 @@ const DOUBT_FACTOR: u32 = 4;
 pub enum ProbeSize {
     /// Only the handshake.
     Small,
+    /// One full packet in each direction. It finds an MTU black hole, and nearly as much loss as a
+    /// large probe, because most failures are lost handshakes.
+    Medium,
     /// Several full packets in each direction.
     Large,
 }
@@ -74,7 +77,7 @@ pub(super) async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>
             (large, small) = tokio::join!(send(ProbeSize::Large), send(ProbeSize::Small));
             large.combined_with(small)
         } else {
-            large = send(ProbeSize::Large).await;
+            large = send(history.next_size()).await;
             large
         };
         publish(history.record(outcome));
@@ -108,6 +111,15 @@ impl ProbeHistory {
     /// Whether a path that once worked is not good now.
     fn is_in_doubt(&self) -> bool {
         self.has_connected && self.quality != PathQuality::Good
+    }
+
+    /// Only a path without a recent failure gets the cheaper probes.
+    const fn next_size(&self) -> ProbeSize {
+        if self.successes >= STEADY_AFTER {
+            ProbeSize::Medium
+        } else {
+            ProbeSize::Large
+        }
     }
 
     /// Adds an outcome, and returns the quality to publish. Two patterns refine the verdict of
@@ -223,7 +235,7 @@ mod tests {
         let outcomes = Mutex::new(large.chars().map(outcome));
         let send = |size| {
             let outcome = match size {
-                ProbeSize::Large => outcomes.lock().next(),
+                ProbeSize::Medium | ProbeSize::Large => outcomes.lock().next(),
                 ProbeSize::Small => Some(ProbeOutcome::Unconnected),
             };
             async move {
@@ -255,6 +267,22 @@ mod tests {
     async fn a_path_recovers_although_a_rate_limit_drops_second_handshakes() {
         let qualities = qualities_without_second_handshakes("+cccc++++").await;
         assert_eq!(qualities, "guuullllg");
+    }
+
+    #[test]
+    fn one_failure_brings_the_large_probes_back() {
+        let mut history = ProbeHistory::default();
+        let mut size_after = |outcomes: &str| {
+            for letter in outcomes.chars() {
+                history.record(outcome(letter));
+            }
+            history.next_size()
+        };
+
+        assert_eq!(size_after("++++++++++++"), ProbeSize::Medium);
+        assert_eq!(size_after("c"), ProbeSize::Large);
+        assert_eq!(size_after("+++++++++++"), ProbeSize::Large);
+        assert_eq!(size_after("+"), ProbeSize::Medium);
     }
 
     #[test]

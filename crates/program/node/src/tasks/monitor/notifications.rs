@@ -31,8 +31,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{MissedTickBehavior, interval, sleep};
-use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_task_progress, timing};
+use tokio::time::{interval, sleep};
+use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_task_progress, rounds, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Alarm, Controller, Notice, Summary};
 use twinsite_model::{BootTime, ClusterName, Event, NodeName, Outcome, State};
@@ -115,8 +115,7 @@ impl Notifier {
     async fn run(&self, mut notices: broadcast::Receiver<Notice>) {
         let raft = &self.shared.node.raft;
         let (_, mut changes) = raft.subscribe();
-        let mut ticks = interval(ALARM_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = rounds(ALARM_INTERVAL);
 
         // Alarms since the last comparison, which may already have cleared.
         let mut raised = Vec::new();

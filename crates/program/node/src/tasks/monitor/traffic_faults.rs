@@ -7,8 +7,8 @@
 use crate::tasks::shared::NodeShared;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, MissedTickBehavior, interval};
-use twinsite_cluster_tasks::record_task_progress;
+use tokio::time::Instant;
+use twinsite_cluster_tasks::{record_task_progress, rounds};
 use twinsite_controller::FaultKind;
 use twinsite_controller::report::{RouteView, RouteViews};
 use twinsite_proxy::{Proxy, RouteTraffic};
@@ -24,8 +24,7 @@ const NO_PORTS: &str = "connections to upstreams find no free port; find the por
 /// Keeps the faults `Requests` and `Ports`, and the traffic of the routes, up to date. Never
 /// returns.
 pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
-    let mut reviews = interval(REVIEW_INTERVAL);
-    reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut reviews = rounds(REVIEW_INTERVAL);
 
     let mut shortages = 0;
     let mut short_until = Instant::now();

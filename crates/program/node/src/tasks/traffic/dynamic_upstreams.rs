@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{MissedTickBehavior, interval};
-use twinsite_cluster_tasks::record_task_progress;
+use twinsite_cluster_tasks::{record_task_progress, rounds};
 use twinsite_model::spec::{DYNAMIC_ADDRESSES_MAX, NodeSpec, UpstreamSpec};
 use twinsite_model::{ClusterSpec, Command, Format, NodeId, State, UpstreamName};
 
@@ -29,8 +28,7 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
     let mut misses: BTreeMap<UpstreamName, Misses> = BTreeMap::new();
     let mut lookups = FuturesUnordered::new();
     let mut running = BTreeSet::new();
-    let mut ticks = interval(LOOKUP_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = rounds(LOOKUP_INTERVAL);
 
     let mut mine = BTreeMap::new();
     loop {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
-use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress, rounds};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::FaultKind;
 use twinsite_health::HealthStatuses;
@@ -32,10 +32,9 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
     let mut silent_sites = SilentSites::default();
     let mut rooms = sessions.subscribe();
     let mut failures = proxy.upstream_failures();
-    let mut live = tokio::time::interval(LIVE_REPORT_INTERVAL);
+    let mut live = rounds(LIVE_REPORT_INTERVAL);
     let opinions = probes.opinions();
-    let mut reviews = tokio::time::interval(REVIEW_INTERVAL);
-    reviews.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut reviews = rounds(REVIEW_INTERVAL);
 
     let mut reviewed = HealthStatuses::new();
     let mut doubts = Doubts::default();

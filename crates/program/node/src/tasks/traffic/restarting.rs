@@ -8,10 +8,10 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use twinsite_announce::{AnnounceEndpoint, Instance, next_to_restart};
-use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
+use twinsite_cluster_tasks::{NodeRuntime, record_task_progress, rounds};
 use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::dial::DialMap;
@@ -113,7 +113,7 @@ impl InstanceRestarter {
             return stop.cancelled().await;
         }
 
-        let mut ticks = interval(CHECK_INTERVAL);
+        let mut ticks = rounds(CHECK_INTERVAL);
 
         let mut turn: Option<Turn> = None;
         // Other hosts' instances that were not restarted in their turn, and must not block the

@@ -4,7 +4,7 @@
 use crate::tasks::shared::{Context, NodeShared};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_cluster_tasks::record_task_progress;
+use twinsite_cluster_tasks::{record_task_progress, rounds};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::state::ticket_keys;
 use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, WallTime};
@@ -21,7 +21,7 @@ pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
     } = &*shared.node;
 
     let credentials = &shared.credentials;
-    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
+    let mut ticks = rounds(CHECK_INTERVAL);
 
     loop {
         record_task_progress();

@@ -9,7 +9,7 @@ use twinsite_cluster_tasks::{
 };
 use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_health::{
-    IdentityPage, PathProbeError, probe_handshake, probe_handshake_from, probe_identity,
+    IdentityPage, Padding, PathProbeError, probe_handshake, probe_handshake_from, probe_identity,
     probe_node, probe_padded,
 };
 use twinsite_model::dial::DialMap;
@@ -77,15 +77,21 @@ async fn connect(
 }
 
 async fn send(connector: &Connector, target: ProbeTarget, size: ProbeSize) -> ProbeOutcome {
-    let result = match (target, size) {
+    let padding = match size {
+        ProbeSize::Small => None,
+        ProbeSize::Medium => Some(Padding::OnePacket),
+        ProbeSize::Large => Some(Padding::ThreePackets),
+    };
+
+    let result = match (target, padding) {
         (ProbeTarget::HandshakeFrom(source, at), _) => {
             probe_handshake_from(source, at, PATH_PROBE_TIMEOUT).await
         }
-        (ProbeTarget::Floating(at, _) | ProbeTarget::Host(at), ProbeSize::Large) => {
-            probe_padded(connector, at, PATH_PROBE_TIMEOUT).await
+        (ProbeTarget::Floating(at, _) | ProbeTarget::Host(at), Some(padding)) => {
+            probe_padded(connector, at, padding, PATH_PROBE_TIMEOUT).await
         }
-        (ProbeTarget::NameHost(at), ProbeSize::Large) => {
-            probe_node(connector, at, PATH_PROBE_TIMEOUT).await
+        (ProbeTarget::NameHost(at), Some(padding)) => {
+            probe_node(connector, at, padding, PATH_PROBE_TIMEOUT).await
         }
         (ProbeTarget::NameHost(at) | ProbeTarget::NamePort(at), _) => {
             let opened = connect(connector, at, PATH_PROBE_TIMEOUT).await;
