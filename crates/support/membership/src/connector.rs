@@ -1,6 +1,7 @@
 //! Outgoing TLS connections to nodes.
 
 use crate::check::{MembershipCheck, credential};
+use crate::coalescing::CoalescingStream;
 use crate::stream::CheckedStream;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -99,7 +100,7 @@ impl ChannelConnector {
 }
 
 impl Service<Uri> for ChannelConnector {
-    type Response = TokioIo<MemberStream>;
+    type Response = TokioIo<CoalescingStream<MemberStream>>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
@@ -110,6 +111,10 @@ impl Service<Uri> for ChannelConnector {
     fn call(&mut self, _: Uri) -> Self::Future {
         let connector = self.connector.clone();
         let dialling = (self.dial)();
-        async move { connector.secure(dialling.await?).await.map(TokioIo::new) }.boxed()
+        async move {
+            let stream = connector.secure(dialling.await?).await?;
+            Ok(TokioIo::new(CoalescingStream::new(stream)))
+        }
+        .boxed()
     }
 }

@@ -11,6 +11,7 @@
 //! | incoming calls | the server checks each call and each open stream, so that the caller learns the reason |
 
 mod check;
+mod coalescing;
 mod connector;
 mod stream;
 
