@@ -1,7 +1,7 @@
 //! The node's side of the guardian protocol: reports held addresses and sends heartbeats.
 //!
-//! The guardian kills a silent node only near a lease's deadline. A node whose renewals arrive in
-//! time therefore sends no heartbeat.
+//! The guardian kills a silent node only near a lease's deadline. Heartbeats are therefore frequent
+//! only near that deadline.
 
 use super::protocol::{Frame, WATCHED, encode};
 use super::{GuardianError, HeldAddress, socket_path};

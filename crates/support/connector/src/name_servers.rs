@@ -69,8 +69,8 @@ impl DnsResponse {
     }
 }
 
-/// Returns the domains that may be the zone of a name, the longest first. A top-level domain is
-/// nobody's own zone.
+/// Returns the domains that may be the zone of a name, the longest first. Top-level domains are
+/// left out.
 pub fn possible_zones(name: &str) -> impl DoubleEndedIterator<Item = &str> {
     let parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]);
     let domains = std::iter::once(name).chain(parents);

@@ -1,7 +1,7 @@
 //! Sends the head and the body of a gRPC call in one packet.
 //!
 //! hyper passes a body to its connection from another task, just after the connection has taken
-//! the head. Two packets would cost more traffic, wake the server twice, and be lost twice as often.
+//! the head. Each would otherwise get its own packet.
 
 use std::io;
 use std::pin::{Pin, pin};

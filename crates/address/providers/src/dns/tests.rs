@@ -1,4 +1,4 @@
-//! What the tests of all DNS services share: one name, and two hosts.
+//! The fixture of all DNS services: one name, and two hosts.
 
 mod zone_server;
 

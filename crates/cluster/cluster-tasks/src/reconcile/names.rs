@@ -22,7 +22,7 @@ struct Departure {
     has_expired: bool,
 }
 
-/// What this node knows besides the state.
+/// This node's own observations, which the replicated state lacks.
 pub(super) struct NameObservations<'a, R> {
     pub(super) me: NodeId,
     pub(super) now: BootTime,
