@@ -18,8 +18,8 @@ use twinsite_lab::process::{ClusterOptions, Launcher};
 use twinsite_lab::wan::LinkShape;
 use twinsite_model::{NodeName, Profile};
 use twinsite_tests::{
-    RedisClient, TestCluster, all_are_reporting, in_namespace, lab_is_possible, program, require,
-    retry, run, smallest_shape, wait_until,
+    RedisClient, TestCluster, all_are_reporting, exits, in_namespace, lab_is_possible, program,
+    require, retry, run, smallest_shape, wait_until,
 };
 
 pub(super) const SOON: Duration = Duration::from_secs(60);
@@ -215,8 +215,9 @@ impl RedisLab {
 }
 
 impl Drop for RedisLab {
-    /// Keeps the logs of a failed test.
-    #[allow(clippy::print_stderr, reason = "the logs explain a failed test")]
+    /// Keeps the logs of a failed test. It prints their crashes and kills, because a reloaded node
+    /// is no child whose exit the test would notice.
+    #[allow(clippy::print_stdout, reason = "the logs explain a failed test")]
     fn drop(&mut self) {
         if std::thread::panicking()
             && let Ok(folder) = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
@@ -229,7 +230,11 @@ impl Drop for RedisLab {
                     folder.join(name),
                 ));
             }
-            eprintln!("the logs are in {}", folder.display());
+
+            for exit in exits::in_logs(&folder, false) {
+                println!("{exit}");
+            }
+            println!("the logs are in {}", folder.display());
         }
     }
 }

@@ -146,19 +146,24 @@ impl Netlink {
     }
 
     /// Returns the firewall refresher, and starts it if needed.
-    fn refresher(&self) -> Result<Arc<FirewallRefresher>, AddressProviderError> {
-        let mut state = self.state();
-        if let Some(refresher) = state
-            .refresher
-            .as_ref()
-            .filter(|refresher| !refresher.has_ended())
-        {
-            return Ok(Arc::clone(refresher));
+    async fn refresher(&self) -> Result<Arc<FirewallRefresher>, AddressProviderError> {
+        if let Some(refresher) = self.started().filter(|refresher| !refresher.has_ended()) {
+            return Ok(refresher);
         }
 
-        let started =
-            FirewallRefresher::start(self.place.clone(), self.layers, Arc::clone(&self.earlier))
-                .map_err(|error| self.refused(&error));
+        // The start waits for the kernel's lock over all interfaces. The caller's thread must keep
+        // renewing leases meanwhile.
+        let place = self.place.clone();
+        let layers = self.layers;
+        let earlier = Arc::clone(&self.earlier);
+        let start = move || FirewallRefresher::start(place, layers, earlier);
+        let started = match self.runtime.spawn_blocking(start).await {
+            Ok(started) => started,
+            Err(error) => Err(io::Error::other(error)),
+        };
+        let started = started.map_err(|error| self.refused(&error));
+
+        let mut state = self.state();
         state.takeover_error = started.as_ref().err().map(ToString::to_string);
 
         let refresher = Arc::new(started?);
@@ -187,7 +192,7 @@ impl Netlink {
     }
 
     async fn attach(&self, token: Token, until: BootTime) -> Result<(), AddressProviderError> {
-        let refresher = self.refresher()?;
+        let refresher = self.refresher().await?;
         if self.extend(token, until) {
             self.follow_ports().await?;
             return match refresher.error() {

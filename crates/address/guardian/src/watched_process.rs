@@ -5,6 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{BootTime, FloatingIpName, Token};
 
+/// Time for which a live holder may be late in taking an address off its interface. The packet
+/// filter blocks the address meanwhile.
+///
+/// That step waits for the kernel's lock over all interfaces, which the removal of containers can
+/// hold for long. A kill would not help, because the guardian needs the same lock.
+const INTERFACE_DELAY_MAX: Duration = Duration::from_secs(2);
+
 /// The addresses that a process holds, and the time of its last heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct WatchedProcess {
@@ -24,6 +31,16 @@ struct LeaseEntry {
     holding: HeldAddress,
     until: BootTime,
     slack: Duration,
+}
+
+impl LeaseEntry {
+    /// Returns the time at which even a live holder is killed.
+    fn overdue_at(&self) -> BootTime {
+        match self.holding.interface {
+            Some(_) => self.until + INTERFACE_DELAY_MAX,
+            None => self.until + self.slack / 2,
+        }
+    }
 }
 
 impl WatchedProcess {
@@ -140,7 +157,7 @@ impl WatchedProcess {
         self.held.values().any(|held| {
             let is_silent = now.since(self.alive_at) >= held.slack / 2;
             let is_expiring = now + held.slack >= held.until;
-            let is_overdue = now >= held.until + held.slack / 2;
+            let is_overdue = now >= held.overdue_at();
             (is_silent && is_expiring) || is_overdue
         })
     }
@@ -218,6 +235,24 @@ mod tests {
             watched.must_kill(at(1_010)),
             "half a slack after the end, no holder is excused"
         );
+    }
+
+    #[test]
+    fn a_live_holder_may_wait_for_the_lock_over_the_interfaces() {
+        let on_interface = HeldAddress {
+            interface: Some("eth0".parse().unwrap()),
+            ..holding(1)
+        };
+        let mut watched = WatchedProcess::default();
+        watched.holding(on_interface, at(1_000), SLACK);
+
+        watched.alive(at(1_500));
+        assert!(!watched.must_kill(at(1_509)));
+        assert!(watched.must_kill(at(1_510)), "it has frozen meanwhile");
+
+        watched.alive(at(2_995));
+        assert!(!watched.must_kill(at(2_999)));
+        assert!(watched.must_kill(at(3_000)), "its release hangs");
     }
 
     #[test]
