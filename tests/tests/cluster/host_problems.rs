@@ -405,3 +405,28 @@ async fn recovery_needs_a_lost_quorum_and_raises_the_generation() {
     }
     assert_eq!(readers.join_all().await, [2; 100]);
 }
+
+/// The allocator reserves a gigabyte of addresses, which a small host could not lock.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_guardian_locks_its_code_and_no_unused_memory() {
+    let lab = TestCluster::start_small().await;
+    let guardian = ProcessName::Guardian(lab.cluster.layout().nodes[0].name.clone());
+    let pid = lab.cluster.pids().of(&guardian).unwrap();
+
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let kibibytes = |field: &str| -> u64 {
+        let value = status.lines().find_map(|line| line.strip_prefix(field));
+        value
+            .unwrap()
+            .trim_end_matches("kB")
+            .trim()
+            .parse()
+            .unwrap()
+    };
+    if kibibytes("VmLck:") == 0 {
+        return skip("locking memory needs CAP_IPC_LOCK");
+    }
+
+    assert!(kibibytes("RssFile:") >= kibibytes("VmExe:"), "{status}");
+    assert!(kibibytes("RssAnon:") < 32 * 1024, "{status}");
+}

@@ -4,6 +4,7 @@ mod client;
 mod error;
 mod exit;
 mod last_packets;
+mod memory_lock;
 mod process;
 mod protocol;
 mod record;

@@ -13,6 +13,7 @@
 
 use super::exit::Process;
 use super::last_packets::{connections_closed, refuse_clients};
+use super::memory_lock::lock_memory;
 use super::protocol::{FRAME_BYTES_MAX, Frame, WATCHED, decode};
 use super::record::{ProcessRecord, Record};
 use super::watched_process::WatchedProcess;
@@ -163,9 +164,7 @@ async fn log_failure(watch: impl Future<Output = io::Result<()>>) {
 /// Locks memory and exempts this process from the OOM killer. Both need a capability; without it
 /// the guardian runs unprotected.
 fn protect_this_process() {
-    if let Err(error) =
-        rustix::mm::mlockall(rustix::mm::MlockAllFlags::CURRENT | rustix::mm::MlockAllFlags::FUTURE)
-    {
+    if let Err(error) = lock_memory() {
         tracing::info!(%error, "memory is not locked (needs CAP_IPC_LOCK)");
     }
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "-1000") {

@@ -32,7 +32,7 @@ use crate::runtime::context::Core;
 use crate::tunnel::Tunnel;
 use crate::tunnel::upgrade::UpgradeKind;
 use http::uri::PathAndQuery;
-use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode, Version, header};
 use http1::{ProtocolViolation, UpstreamError};
 use hyper::upgrade::OnUpgrade;
 use pool::{Connection, Sender};
@@ -187,8 +187,9 @@ impl Exchange {
 
         let response = match answered {
             Ok(UpstreamResponse { response, from }) => {
-                // hyper hands an upgraded connection over without waiting for a pending write.
-                if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                // After an upgrade, this task could no longer finish the write of a batch.
+                let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+                if finish.version != Version::HTTP_2 && !is_upgrade {
                     guards.timeouts.outbox.batch_next_write();
                 }
 
@@ -732,7 +733,7 @@ impl Exchange {
         tunnel.inherit_slot(self.guards.upstream.as_mut());
         tokio::task::spawn_local(tunnel.run(client, connection));
         // The body has no connection, because the tunnel has taken it.
-        headers::prepare_response(response.headers_mut(), headers::Upgrade::Yes);
+        headers::confirm_upgrade(response.headers_mut());
         Ok(UpstreamResult::Answered(UpstreamResponse {
             response,
             from: UpstreamBody::Http1(None),

@@ -3,8 +3,9 @@
 use super::client_socket::ClientSocket;
 use super::group::{CloseMode, Group, Phase};
 use super::outbox::Outbox;
-use super::read_ahead::{DOWNLOAD_READ_BYTES, READ_BYTES, read_some};
+use super::read_ahead::{DOWNLOAD_READ_BYTES, READ_BYTES, read_now, read_some};
 use crate::observe::guards::Guard;
+use crate::runtime::batching::BATCHED_BYTES_MAX;
 use crate::runtime::memory::{Charge, MemoryAccount};
 use bytes::Bytes;
 use std::future::poll_fn;
@@ -12,7 +13,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -57,9 +58,6 @@ pub(crate) struct ClientTimeouts {
     pub(crate) unflushed: AtomicUsize,
 }
 
-/// Vectored writes up to this size are coalesced, because one buffer is cheaper for the kernel than
-/// several.
-const COALESCED_BYTES_MAX: usize = 1024;
 /// Output that waits above the socket of HTTP/2, whose streams count their own: a frame, and half
 /// the buffer of TLS.
 const HTTP2_UNFLUSHED_BYTES: usize = 40 * 1024;
@@ -275,6 +273,10 @@ pub(crate) struct ClientIo {
     pub(crate) timeouts: Arc<ClientTimeouts>,
     output: Charge,
     bind_poll: Option<Pin<Box<Sleep>>>,
+    /// Whether the socket may still have output that was left to a batch.
+    has_batched: bool,
+    /// Whether the last write has not blocked. A further such write changes no shared state.
+    is_flowing: bool,
 }
 
 impl ClientIo {
@@ -295,6 +297,8 @@ impl ClientIo {
             output: timeouts.memory.charge(0),
             timeouts,
             bind_poll: None,
+            has_batched: false,
+            is_flowing: false,
         }
     }
 
@@ -318,6 +322,18 @@ impl ClientIo {
 
     /// Returns the next bytes without consuming them; none at the end of the input.
     pub(crate) async fn read_ahead(&mut self) -> io::Result<&[u8]> {
+        // A client's first bytes have usually arrived before its connection is accepted.
+        if self.unread.is_empty() {
+            match self.socket.with_socket(read_now) {
+                Some(Ok(first)) => {
+                    self.unread = first;
+                    return Ok(&self.unread);
+                }
+                Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                _ => {}
+            }
+        }
+
         let known = self.unread.len();
         poll_fn(|cx| {
             self.socket
@@ -328,6 +344,11 @@ impl ClientIo {
     }
 
     fn wrote(&mut self, stalls: bool) {
+        let was_flowing = std::mem::replace(&mut self.is_flowing, !stalls);
+        if was_flowing && !stalls {
+            return;
+        }
+
         self.timeouts.wrote(stalls);
         // TLS holds a copy.
         let held_bytes = if stalls {
@@ -338,14 +359,16 @@ impl ClientIo {
         self.output.set(held_bytes);
     }
 
-    fn check_lease(&self) -> io::Result<()> {
-        if self.group.holds() {
-            return Ok(());
+    /// Writes the output that was left to a batch, if that has not done so.
+    #[inline]
+    fn poll_batched(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.has_batched {
+            let written = self.socket.poll_batched(cx);
+            self.wrote(written.is_pending());
+            ready!(written)?;
+            self.has_batched = false;
         }
-        Err(io::Error::new(
-            io::ErrorKind::PermissionDenied,
-            "the lease for this address has ended",
-        ))
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -367,13 +390,13 @@ impl AsyncRead for ClientIo {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         if self.unread.is_empty() {
-            std::task::ready!(self.socket.poll(|stream| stream.poll_read(cx, buf)))?;
+            ready!(self.socket.poll(|stream| stream.poll_read(cx, buf)))?;
         } else {
             let count = self.unread.len().min(buf.remaining());
             buf.put_slice(&self.unread.split_to(count));
         }
 
-        self.check_lease()?;
+        self.group.check_lease()?;
         if buf.filled().len() > before {
             self.timeouts.on_read(|| self.timeouts.created_at.elapsed());
         }
@@ -387,27 +410,35 @@ impl AsyncWrite for ClientIo {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check_lease()?;
+        ready!(self.poll_batched(cx))?;
+        self.group.check_lease()?;
         let written = self.socket.poll(|stream| stream.poll_write(cx, buf));
         self.wrote(written.is_pending());
         written
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(())) // TCP has no buffer in this process
+    /// Output that awaits its batch counts as flushed, unless the outbox has asked for the flush.
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let may_await_batch = self.has_batched && self.timeouts.outbox.poll_flushed().is_ready();
+        if may_await_batch && self.socket.is_batch_due() {
+            return Poll::Ready(Ok(()));
+        }
+        self.poll_batched(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_batched(cx))?;
+
         // A handover cannot bind a closed socket, so a slow client would lose the data that the
         // kernel still has.
         while self.group.is_in_handover() && self.socket.is_unbound() {
             let timer = self
                 .bind_poll
                 .get_or_insert_with(|| Box::pin(sleep(BIND_POLL_INTERVAL)));
-            std::task::ready!(timer.as_mut().poll(cx));
+            ready!(timer.as_mut().poll(cx));
             self.bind_poll = None;
         }
-        self.check_lease()?;
+        self.group.check_lease()?;
         self.socket.poll(|stream| stream.poll_shutdown(cx))
     }
 
@@ -416,23 +447,31 @@ impl AsyncWrite for ClientIo {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut coalesced = [0; COALESCED_BYTES_MAX];
-        let mut length = 0;
-        for buf in bufs {
-            if let Some(place) = coalesced.get_mut(length..length + buf.len()) {
-                place.copy_from_slice(buf);
-                length += buf.len();
-            } else {
-                self.check_lease()?;
-                let written = self
-                    .socket
-                    .poll(|stream| stream.poll_write_vectored(cx, bufs));
-                self.wrote(written.is_pending());
-                return written;
-            }
+        ready!(self.poll_batched(cx))?;
+        let length = bufs.iter().map(|buf| buf.len()).sum();
+        let may_batch = self.timeouts.outbox.take_batch_permission();
+
+        if length > BATCHED_BYTES_MAX {
+            self.group.check_lease()?;
+            let written = self
+                .socket
+                .poll(|stream| stream.poll_write_vectored(cx, bufs));
+            self.wrote(written.is_pending());
+            return written;
         }
 
-        self.poll_write(cx, &coalesced[..length])
+        // One buffer is cheaper for the kernel than several.
+        let mut output = Vec::with_capacity(length);
+        for buf in bufs {
+            output.extend_from_slice(buf);
+        }
+        if !may_batch {
+            return self.poll_write(cx, &output);
+        }
+
+        self.socket.write_in_batch(cx, output);
+        self.has_batched = true;
+        Poll::Ready(Ok(length))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -441,12 +480,15 @@ impl AsyncWrite for ClientIo {
 }
 
 #[cfg(test)]
+mod batch_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     /// Returns both ends of a connection.
-    fn connect(group: &Arc<Group>) -> (ClientIo, std::net::TcpStream) {
+    pub(super) fn connect(group: &Arc<Group>) -> (ClientIo, std::net::TcpStream) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let accepted = listener.accept().unwrap().0;

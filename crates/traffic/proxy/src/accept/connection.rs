@@ -37,8 +37,22 @@ use tokio::time::{Instant, sleep_until, timeout};
 /// Idle timeout while the node is nearly full.
 const NEARLY_FULL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Starts the task of a connection.
+pub(crate) fn spawn(
+    core: Rc<Core>,
+    stream: TcpStream,
+    ends: Endpoints,
+    role: PortRole,
+    group: Arc<Group>,
+    guard: ConnectionGuard,
+) {
+    // The future is large, and tokio would copy it several times.
+    let served = Box::pin(serve(core, stream, ends, role, group, guard));
+    tokio::task::spawn_local(served);
+}
+
 /// Serves a connection until it ends or becomes a tunnel.
-pub(crate) async fn serve(
+async fn serve(
     core: Rc<Core>,
     stream: TcpStream,
     ends: Endpoints,

@@ -80,17 +80,16 @@ impl TrackedConnection {
         let ip = lease.ip();
         let token = lease.token();
         let mut changes = self.all.changes();
-        let connections = changes
-            .entry(ip.clone())
-            .or_default()
-            .entry(token)
-            .or_default();
+        // `entry` alone would copy the name for each connection.
+        let tokens = match changes.get_mut(ip) {
+            Some(tokens) => tokens,
+            None => changes.entry(ip.clone()).or_default(),
+        };
+        let connections = tokens.entry(token).or_default();
 
         // An open and a close between two polls cancel out.
-        if connections.get(&self.ends) == Some(&!is_open) {
+        if connections.insert(self.ends, is_open) == Some(!is_open) {
             connections.remove(&self.ends);
-        } else {
-            connections.insert(self.ends, is_open);
         }
 
         true

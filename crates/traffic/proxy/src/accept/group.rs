@@ -3,6 +3,7 @@
 use super::client_socket::FloatingSocket;
 use super::lease_check::LeaseCheck;
 use parking_lot::Mutex;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -112,6 +113,17 @@ impl Group {
     pub(crate) fn holds(&self) -> bool {
         self.is_detached.load(Ordering::Acquire)
             || self.lease.as_ref().is_none_or(|lease| lease.holds())
+    }
+
+    /// Fails if traffic is no longer allowed.
+    pub(crate) fn check_lease(&self) -> io::Result<()> {
+        if self.holds() {
+            return Ok(());
+        }
+        Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the lease for this address has ended",
+        ))
     }
 
     pub(crate) fn register(&self, socket: FloatingSocket) {

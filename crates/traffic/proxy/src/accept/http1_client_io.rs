@@ -184,7 +184,6 @@ impl AsyncWrite for Http1ClientIo {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_unwritten(cx))?;
-        ready!(self.shared.outbox.poll_write_turn(cx));
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 

@@ -1,6 +1,5 @@
 //! The response bytes that wait for an HTTP/1.1 client.
 
-use crate::runtime::batching::requeue;
 use http::Response;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +11,7 @@ use std::task::{Context, Poll};
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) is_pending: AtomicBool,
-    /// Whether the next write waits for the core's other ready tasks.
+    /// Whether the next write may join a batch.
     is_batched: AtomicBool,
     pub(crate) bytes: Mutex<Vec<u8>>,
 }
@@ -35,13 +34,10 @@ impl Outbox {
         self.is_batched.store(true, Ordering::Relaxed);
     }
 
-    /// Ready when a write may begin.
-    pub(crate) fn poll_write_turn(&self, cx: &Context<'_>) -> Poll<()> {
-        if !self.is_batched.load(Ordering::Relaxed) {
-            return Poll::Ready(());
-        }
-        self.is_batched.store(false, Ordering::Relaxed);
-        requeue(cx)
+    /// Whether this write may join a batch.
+    pub(crate) fn take_batch_permission(&self) -> bool {
+        // A load is cheaper than a swap, and a tunnel's writes never find the flag set.
+        self.is_batched.load(Ordering::Relaxed) && self.is_batched.swap(false, Ordering::Relaxed)
     }
 
     /// Makes [`Self::poll_flushed`] wait until all earlier output has reached the socket.

@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use std::cell::RefCell;
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, ReadBuf};
@@ -36,6 +37,14 @@ pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
         let mut buffer = ReadBuf::new(&mut buffer[..limit.unwrap_or(READ_BYTES)]);
         ready!(Pin::new(reader).poll_read(cx, &mut buffer))?;
         then(cx, buffer.filled())
+    })
+}
+
+/// Reads from a non-blocking socket, without waiting for the kernel to report data.
+pub(crate) fn read_now(socket: BorrowedFd<'_>) -> io::Result<Bytes> {
+    READ_BUFFER.with_borrow_mut(|buffer| {
+        let count = rustix::io::read(socket, &mut **buffer)?;
+        Ok(Bytes::copy_from_slice(&buffer[..count]))
     })
 }
 

@@ -37,8 +37,8 @@ pub(crate) fn elements(value: &HeaderValue) -> impl Iterator<Item = &str> {
     value
         .to_str()
         .unwrap_or_default()
-        .split(',')
-        .map(str::trim)
+        .split([','])
+        .map(str::trim_ascii)
         .filter(|element| !element.is_empty())
 }
 
@@ -108,24 +108,34 @@ pub(crate) fn size(headers: &HeaderMap) -> usize {
 }
 
 pub(crate) fn address(address: IpAddr) -> HeaderValue {
-    // An address is always a valid header value.
-    HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static("unknown"))
-}
-
-/// Whether a response switches its connection to another protocol.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Upgrade {
-    Yes,
-    No,
-}
-
-/// Prepares an upstream's response headers for the client.
-pub(crate) fn prepare_response(headers: &mut HeaderMap, upgrade: Upgrade) {
-    let protocol = match upgrade {
-        Upgrade::Yes => headers.get(header::UPGRADE).cloned(),
-        Upgrade::No => None,
+    let text = match address {
+        // `to_string` takes several times as long.
+        IpAddr::V4(address) => {
+            let mut text = String::with_capacity("255.255.255.255.".len());
+            for octet in address.octets() {
+                text.push_str(itoa::Buffer::new().format(octet));
+                text.push('.');
+            }
+            text.pop();
+            text
+        }
+        IpAddr::V6(address) => address.to_string(),
     };
 
+    // An address is always a valid header value.
+    HeaderValue::from_str(&text).unwrap_or(HeaderValue::from_static("unknown"))
+}
+
+/// Completes the headers of a response that switches to the first protocol in `Upgrade`.
+pub(crate) fn confirm_upgrade(headers: &mut HeaderMap) {
+    if let Some(protocol) = headers.get(header::UPGRADE).cloned() {
+        headers.insert(header::UPGRADE, protocol);
+    }
+    headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+}
+
+/// Prepares the response headers of an HTTP/2 upstream for the client.
+pub(crate) fn prepare_response(headers: &mut HeaderMap) {
     // hyper sends only the trailers that `Trailer` announces, so that header must stay.
     let trailers: Vec<_> = headers.get_all(header::TRAILER).iter().cloned().collect();
     strip_hop_by_hop(headers);
@@ -136,11 +146,6 @@ pub(crate) fn prepare_response(headers: &mut HeaderMap, upgrade: Upgrade) {
     // Only this node may set the trace headers.
     for name in [NODE, TOKEN] {
         headers.remove(name);
-    }
-
-    if let Some(protocol) = protocol {
-        headers.insert(header::UPGRADE, protocol);
-        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
     }
 }
 
@@ -195,16 +200,29 @@ pub(crate) mod tests {
             ("upgrade", "h2c"),
             ("connection", "upgrade")
         ])));
+    }
 
-        let mut map = headers(&[
-            ("upgrade", "websocket"),
-            ("connection", "upgrade"),
-            ("x-twinsite-token", "9.9"),
-        ]);
-        prepare_response(&mut map, Upgrade::Yes);
+    #[test]
+    fn an_upgrade_names_one_protocol() {
+        let mut map = headers(&[("upgrade", "websocket"), ("upgrade", "h2c")]);
+        confirm_upgrade(&mut map);
         assert_eq!(
             map,
             headers(&[("upgrade", "websocket"), ("connection", "upgrade")])
         );
+    }
+
+    #[test]
+    fn an_upstream_cannot_set_the_trace_headers() {
+        let mut map = headers(&[("server", "a"), ("x-twinsite-token", "9.9")]);
+        prepare_response(&mut map);
+        assert_eq!(map, headers(&[("server", "a")]));
+    }
+
+    #[test]
+    fn an_address_is_written_as_usual() {
+        for text in ["0.0.0.0", "10.99.100.255", "192.0.2.1", "2001:db8::1"] {
+            assert_eq!(address(text.parse().unwrap()), text);
+        }
     }
 }

@@ -25,15 +25,18 @@ use super::upload::RequestBody;
 use crate::accept::read_ahead::read_some;
 use crate::balance::loss::StreamWatcher;
 use crate::route::table::UpstreamLoad;
+use crate::runtime::batching::write_in_batch;
 use crate::runtime::timers::LazyTimer;
 use bytes::Bytes;
 use framing::{BodyItem, Framing};
 use http::Response;
 use http_body::Frame;
 use sending::RequestSender;
+use std::cell::{Ref, RefCell};
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -49,10 +52,10 @@ pub(crate) const IDLE_MAX: Duration = Duration::from_secs(4);
 
 /// A connection to an upstream.
 pub(crate) struct Http1Connection {
-    stream: Stream,
+    /// Shared with the [batch](crate::runtime::batching) that sends a request.
+    link: Rc<RefCell<Link>>,
     /// Received bytes that have not been parsed yet.
     read: Bytes,
-    sending: RequestSender,
     framing: Framing,
     /// Whether another request may follow.
     keeps_alive: bool,
@@ -66,6 +69,18 @@ pub(crate) struct Http1Connection {
     head_timer: LazyTimer,
     /// The current request's `HeadLimits::timeout`, kept for [`Self::finish_sending`].
     response_timeout: Duration,
+}
+
+/// A stream, and the request that is being sent on it.
+struct Link {
+    stream: Stream,
+    sending: RequestSender,
+}
+
+impl Link {
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), sending::SendError>> {
+        self.sending.poll(cx, &mut self.stream)
+    }
 }
 
 /// The time limits for a response head. They count only while the request waits for the upstream.
@@ -109,9 +124,11 @@ pub(crate) enum UpstreamError {
 impl Http1Connection {
     pub(crate) fn new(stream: Stream) -> Box<Self> {
         Box::new(Self {
-            stream,
+            link: Rc::new(RefCell::new(Link {
+                stream,
+                sending: RequestSender::default(),
+            })),
             read: Bytes::new(),
-            sending: RequestSender::default(),
             framing: Framing::Ended,
             keeps_alive: true,
             idle_max: IDLE_MAX,
@@ -127,7 +144,7 @@ impl Http1Connection {
     pub(crate) fn is_open(&mut self) -> bool {
         let mut byte = [0];
         let mut cx = Context::from_waker(Waker::noop());
-        Pin::new(&mut self.stream)
+        Pin::new(&mut self.link.borrow_mut().stream)
             .poll_read(&mut cx, &mut ReadBuf::new(&mut byte))
             .is_pending()
     }
@@ -156,13 +173,16 @@ impl Http1Connection {
         on_interim: F,
         on_overdue: G,
     ) -> impl Future<Output = Result<Response<()>, UpstreamError>> + use<'a, F, G> {
-        self.sending.begin(request, body);
+        self.link.borrow_mut().sending.begin(request, body);
         self.response_timeout = timeout;
 
         let is_head_method = *request.method == http::Method::HEAD;
         let mut must_report_overdue = overdue_after < timeout;
         let mut interim_count = 0;
         let mut watcher = None;
+        // The upstream may close a pooled connection before the batch, so only a repeatable request
+        // waits for one.
+        let mut may_batch = is_repeatable;
 
         poll_fn(move |cx| {
             loop {
@@ -191,17 +211,10 @@ impl Http1Connection {
 
                 // Reading goes on while sending is pending, because an upstream may respond before
                 // it has read the whole request.
-                match self.sending.poll(cx, &mut self.stream) {
-                    Poll::Ready(Err(sending::SendError::Body(error))) => {
-                        return Poll::Ready(Err(UpstreamError::Body((&error).into())));
-                    }
-                    Poll::Ready(Err(sending::SendError::Unsent)) => {
-                        let body_for_retry = self.sending.take_back();
-                        return Poll::Ready(Err(UpstreamError::Unsent(body_for_retry)));
-                    }
-                    // A write error after the first byte also gives `Ok`. The read below then finds
-                    // an early response or the error.
-                    Poll::Ready(Ok(())) | Poll::Pending => {}
+                if std::mem::take(&mut may_batch) {
+                    self.send_in_batch(cx);
+                } else {
+                    self.send_now(cx)?;
                 }
 
                 // New bytes may complete the head, so they are parsed before any timeout is
@@ -218,7 +231,7 @@ impl Http1Connection {
                 } else {
                     timeout
                 };
-                let deadline = self.sending.awaits_upstream_since(begun) + wait_max;
+                let deadline = self.sender().awaits_upstream_since(begun) + wait_max;
 
                 if watcher.is_none() {
                     ready!(
@@ -228,9 +241,9 @@ impl Http1Connection {
                 }
                 let watcher = watcher
                     .get_or_insert_with(|| Box::new(StreamWatcher::new(upstream, is_repeatable)));
-                if watcher.poll_vanished(cx, Some(&self.stream)).is_ready() {
+                if watcher.poll_vanished(cx, Some(&self.stream())).is_ready() {
                     // The host may return, and must not get the request then.
-                    super::streams::reset_on_close(&self.stream);
+                    super::streams::reset_on_close(&self.stream());
                     return Poll::Ready(Err(UpstreamError::Vanished));
                 }
 
@@ -243,6 +256,35 @@ impl Http1Connection {
                 must_report_overdue = false;
             }
         })
+    }
+
+    /// Sends as much of the request as both sides allow.
+    fn send_now(&self, cx: &mut Context<'_>) -> Result<(), UpstreamError> {
+        let mut link = self.link.borrow_mut();
+        match link.poll_send(cx) {
+            Poll::Ready(Err(sending::SendError::Body(error))) => {
+                Err(UpstreamError::Body((&error).into()))
+            }
+            Poll::Ready(Err(sending::SendError::Unsent)) => {
+                Err(UpstreamError::Unsent(link.sending.take_back()))
+            }
+            // A write error after the first byte also gives `Ok`. The next read then finds an early
+            // response or the error.
+            Poll::Ready(Ok(())) | Poll::Pending => Ok(()),
+        }
+    }
+
+    /// Leaves a request without a body to the core's next batch. After a failure, the task is woken,
+    /// and its own attempt fails in the same way.
+    fn send_in_batch(&self, cx: &Context<'_>) {
+        let link = Rc::downgrade(&self.link);
+        write_in_batch(cx, move |cx| {
+            let sent = link.upgrade().map(|link| link.borrow_mut().poll_send(cx));
+            match sent {
+                Some(Poll::Ready(Err(_))) => Poll::Ready(()),
+                _ => Poll::Pending,
+            }
+        });
     }
 
     /// Stores how the body of a final response ends, and whether the connection can be reused.
@@ -273,7 +315,7 @@ impl Http1Connection {
         let expected = self.framing.left();
         let count = ready!(read_some(
             cx,
-            &mut self.stream,
+            &mut self.link.borrow_mut().stream,
             &mut self.read,
             expected,
             self.read_limit
@@ -302,7 +344,7 @@ impl Http1Connection {
             }
 
             // The upstream has already responded, so a send error no longer matters.
-            let _sent = self.sending.poll(cx, &mut self.stream);
+            let _sent = self.link.borrow_mut().poll_send(cx);
             match ready!(self.poll_receive(cx)) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -328,8 +370,12 @@ impl Http1Connection {
         self.read.len()
     }
 
-    pub(crate) const fn stream(&self) -> &Stream {
-        &self.stream
+    pub(crate) fn stream(&self) -> Ref<'_, Stream> {
+        Ref::map(self.link.borrow(), |link| &link.stream)
+    }
+
+    fn sender(&self) -> Ref<'_, RequestSender> {
+        Ref::map(self.link.borrow(), |link| &link.sending)
     }
 
     /// Whether another request can be sent.
@@ -337,7 +383,7 @@ impl Http1Connection {
         self.keeps_alive
             && self.framing == Framing::Ended
             && self.read.is_empty()
-            && self.sending.is_done()
+            && self.sender().is_done()
     }
 
     /// Sends the rest of a request after an early response. Some servers respond with success first
@@ -345,18 +391,18 @@ impl Http1Connection {
     pub(crate) async fn finish_sending(&mut self) {
         let begun = Instant::now();
         poll_fn(|cx| {
-            if self.sending.poll(cx, &mut self.stream).is_ready() {
+            if self.link.borrow_mut().poll_send(cx).is_ready() {
                 return Poll::Ready(());
             }
-            let deadline = self.sending.awaits_upstream_since(begun) + self.response_timeout;
+            let deadline = self.sender().awaits_upstream_since(begun) + self.response_timeout;
             self.head_timer.poll_until(cx, deadline)
         })
         .await;
     }
 
     /// Whether a part of the request is still to be sent.
-    pub(crate) const fn is_sending(&self) -> bool {
-        !self.sending.is_over()
+    pub(crate) fn is_sending(&self) -> bool {
+        !self.sender().is_over()
     }
 
     /// Returns the stream of an upgraded connection, and the bytes already read from it. The new
@@ -364,7 +410,8 @@ impl Http1Connection {
     /// be sent.
     pub(crate) async fn into_upgraded(mut self: Box<Self>) -> Option<(Stream, Bytes)> {
         self.finish_sending().await;
-        self.sending.is_done().then_some((self.stream, self.read))
+        let link = Rc::into_inner(self.link)?.into_inner();
+        link.sending.is_done().then_some((link.stream, self.read))
     }
 }
 
@@ -437,7 +484,7 @@ mod tests {
         frames.collect().await.unwrap().to_bytes().to_vec()
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "local")]
     async fn requests_follow_each_other_on_one_connection() {
         let (mut connection, mut there) = connected().await;
         for (method, wanted) in [
@@ -484,7 +531,7 @@ mod tests {
         .expect("unrequested data ends it");
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "local")]
     async fn timeouts_and_malformed_heads_are_errors() {
         let limit = Duration::from_millis(30);
         let (mut connection, _there) = connected().await;

@@ -9,7 +9,6 @@ use super::{Exchange, UpstreamRequest, UpstreamResponse};
 use crate::balance::loss::StreamWatcher;
 use crate::respond::body::UpstreamBody;
 use crate::route::table::{Route, Upstream};
-use crate::runtime::batching::after_ready_tasks;
 use http::uri::{Authority, Parts, Scheme};
 use http::{Request, Response, Uri, Version, header};
 use std::future::poll_fn;
@@ -76,11 +75,6 @@ impl Exchange {
             on_interim,
             on_overdue,
         );
-
-        // The upstream may close a pooled connection meanwhile, so only a repeatable request waits.
-        if limits.is_repeatable && self.request.upgrade.is_none() {
-            after_ready_tasks().await;
-        }
         let response = response.await?;
 
         let pooled_max = self.table.limits.idle_per_upstream_max;
@@ -171,7 +165,7 @@ impl Exchange {
         let error = match response {
             Ok(response) => {
                 let (mut head, body) = response.into_parts();
-                headers::prepare_response(&mut head.headers, headers::Upgrade::No);
+                headers::prepare_response(&mut head.headers);
                 return Ok(UpstreamResponse {
                     response: Response::from_parts(head, ()),
                     from: UpstreamBody::Http2(body),

@@ -18,20 +18,24 @@ pub(crate) const CHECK_AFTER: Duration = Duration::from_secs(5);
 /// Wait after which a request watches its upstream. Most requests end sooner, and save that work.
 pub(crate) const WATCH_AFTER: Duration = Duration::from_millis(500);
 
-fn has_type(headers: &HeaderMap, start: &[u8]) -> bool {
-    let found = headers
-        .get(header::CONTENT_TYPE)
-        .and_then(|value| value.as_bytes().get(..start.len()));
-    found.is_some_and(|found| found.eq_ignore_ascii_case(start))
+/// Whether the content type begins with one of these texts.
+fn has_type(headers: &HeaderMap, starts: &[&str]) -> bool {
+    let Some(value) = headers.get(header::CONTENT_TYPE) else {
+        return false;
+    };
+    starts.iter().any(|start| {
+        let found = value.as_bytes().get(..start.len());
+        found.is_some_and(|found| found.eq_ignore_ascii_case(start.as_bytes()))
+    })
 }
 
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
-    has_type(headers, b"application/grpc")
+    has_type(headers, &["application/grpc"])
 }
 
 /// Whether the body of a response with these headers may be quiet.
 pub(crate) fn may_be_quiet(headers: &HeaderMap) -> bool {
-    is_grpc(headers) || has_type(headers, b"text/event-stream")
+    has_type(headers, &["application/grpc", "text/event-stream"])
 }
 
 pub(crate) fn tcp_socket(stream: &Stream) -> Option<&TcpStream> {

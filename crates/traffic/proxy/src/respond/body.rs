@@ -153,7 +153,7 @@ impl ResponseGuards {
 
         let watcher =
             watcher.get_or_insert_with(|| Box::new(StreamWatcher::new(&upstream.load, false)));
-        watcher.poll_vanished(cx, stream)
+        watcher.poll_vanished(cx, stream.as_deref())
     }
 
     /// Whether the response has an upstream, and that upstream is not lost.

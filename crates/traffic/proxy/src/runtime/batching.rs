@@ -1,28 +1,50 @@
-//! Makes the requests of a busy core write back to back.
+//! Makes the connections of a busy core write back to back.
 //!
 //! A write to a sleeping receiver must wake that receiver, which costs the sender much time. A
-//! request therefore prepares its output, and then goes to the end of the core's run queue. The
-//! other ready requests do the same. Their writes then follow each other so closely that the
-//! receiver stays awake. On an idle core the queue is empty, and the request continues immediately.
+//! connection therefore only prepares a small write. One task makes all such writes, after the
+//! core's other ready tasks have prepared theirs. The writes then follow each other so closely that
+//! the receiver stays awake, and no connection needs a second poll. On an idle core, the write
+//! follows immediately.
 
-use std::future::poll_fn;
-use std::task::{Context, Poll};
+use std::cell::RefCell;
+use std::task::{Context, Poll, Waker};
+use tokio::task::{spawn_local, unconstrained};
 
-/// Puts the task at the end of the run queue. The caller must return the result.
-pub(crate) fn requeue<T>(cx: &Context<'_>) -> Poll<T> {
-    cx.waker().wake_by_ref();
-    Poll::Pending
+/// Largest write that joins a batch. The copy of a larger one would cost more than it saves.
+pub(crate) const BATCHED_BYTES_MAX: usize = 4 * 1024;
+
+thread_local! {
+    static BATCH: RefCell<Vec<Box<dyn FnOnce()>>> = RefCell::default();
 }
 
-/// Lets the other ready tasks run once. tokio's `yield_now` would also make a system call for new
-/// events.
-pub(crate) fn after_ready_tasks() -> impl Future<Output = ()> {
-    let mut has_waited = false;
-    poll_fn(move |cx| {
-        if has_waited {
-            return Poll::Ready(());
+/// Calls `write` with the core's next batch, on behalf of the task of `cx`.
+///
+/// `write` must neither wait nor add to the batch. It returns `Ready` if the task has work left, such as an error to handle,
+/// and the task is then woken.
+pub(crate) fn write_in_batch(
+    cx: &Context<'_>,
+    write: impl FnOnce(&mut Context<'_>) -> Poll<()> + 'static,
+) {
+    let task: Waker = cx.waker().clone();
+    let write_or_wake = move || {
+        if write(&mut Context::from_waker(&task)).is_ready() {
+            task.wake();
         }
-        has_waited = true;
-        requeue(cx)
-    })
+    };
+
+    BATCH.with_borrow_mut(|batch| {
+        if batch.is_empty() {
+            // A task's budget would end after about a hundred writes.
+            spawn_local(unconstrained(async { write_batch() }));
+        }
+        batch.push(Box::new(write_or_wake));
+    });
+}
+
+fn write_batch() {
+    BATCH.with_borrow_mut(|batch| {
+        for write in batch.drain(..) {
+            write();
+        }
+    });
 }

@@ -25,12 +25,14 @@ const STEP_BYTES: usize = 16 * 1024;
 /// number counts.
 const ENTRY_BYTES: usize = 512;
 
+/// Number of clients that are slowed down, in all ledgers. While there is none, a read takes no
+/// lock.
+static SLOWED_CLIENTS: AtomicUsize = AtomicUsize::new(0);
+
 /// The bytes that each client holds.
 #[derive(Default)]
 pub(crate) struct MemoryLedger {
     clients: Mutex<BTreeMap<ClientKey, ClientMemory>>,
-    /// Number of clients that are slowed down. While there is none, a read takes no lock.
-    slowed: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -106,9 +108,9 @@ impl MemoryLedger {
         let is_slowed = client.bytes >= owner.limit / 4;
         let was_slowed = std::mem::replace(&mut client.is_slowed, is_slowed);
         if is_slowed && !was_slowed {
-            self.slowed.fetch_add(1, Ordering::Relaxed);
+            SLOWED_CLIENTS.fetch_add(1, Ordering::Relaxed);
         } else if was_slowed && !is_slowed {
-            self.slowed.fetch_sub(1, Ordering::Relaxed);
+            SLOWED_CLIENTS.fetch_sub(1, Ordering::Relaxed);
         }
 
         if client.bytes == 0 {
@@ -118,12 +120,10 @@ impl MemoryLedger {
 
     /// Whether a client holds at least this fraction of its limit, which must be a quarter or more.
     fn holds(&self, owner: &Owner, fraction: usize) -> bool {
-        self.slowed.load(Ordering::Relaxed) > 0
-            && self
-                .clients
-                .lock()
-                .get(&owner.client)
-                .is_some_and(|client| client.bytes >= owner.limit / fraction)
+        self.clients
+            .lock()
+            .get(&owner.client)
+            .is_some_and(|client| client.bytes >= owner.limit / fraction)
     }
 }
 
@@ -210,11 +210,14 @@ impl MemoryAccount {
         self.holds(4).then_some(SLOW_READ_BYTES)
     }
 
+    #[inline]
     fn holds(&self, fraction: usize) -> bool {
-        self.balance()
-            .owner
-            .as_ref()
-            .is_some_and(|owner| owner.admission.memory.holds(owner, fraction))
+        SLOWED_CLIENTS.load(Ordering::Relaxed) > 0
+            && self
+                .balance()
+                .owner
+                .as_ref()
+                .is_some_and(|owner| owner.admission.memory.holds(owner, fraction))
     }
 
     /// Completes when the connection must be closed.

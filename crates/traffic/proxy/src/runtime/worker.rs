@@ -6,7 +6,7 @@
 use super::context::{ConnectionGuard, Core};
 use super::cores::{AcceptedConnection, Cores};
 use crate::accept::admission::Admission;
-use crate::accept::connection::serve;
+use crate::accept::connection::spawn;
 use crate::accept::group::{CounterKind, Group};
 use crate::accept::handshake::HANDSHAKE_TURNS;
 use crate::accept::listeners::{BACKLOG, Endpoints};
@@ -235,16 +235,7 @@ async fn serve_assigned(core: Rc<Core>, mut assigned: mpsc::UnboundedReceiver<Ac
 
         // This registers the socket with this core's runtime.
         match tokio::net::TcpStream::from_std(stream) {
-            Ok(stream) => {
-                drop(tokio::task::spawn_local(serve(
-                    Rc::clone(&core),
-                    stream,
-                    ends,
-                    role,
-                    group,
-                    guard,
-                )));
-            }
+            Ok(stream) => spawn(Rc::clone(&core), stream, ends, role, group, guard),
             Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
         }
     }
@@ -309,14 +300,7 @@ impl CoreListener {
                 // Only connections of floating IPs are reported to other nodes as open.
                 _open: None,
             };
-            tokio::task::spawn_local(serve(
-                Rc::clone(&self.core),
-                stream,
-                ends,
-                role,
-                group,
-                guard,
-            ));
+            spawn(Rc::clone(&self.core), stream, ends, role, group, guard);
             return;
         }
 

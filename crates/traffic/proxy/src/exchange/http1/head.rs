@@ -3,7 +3,7 @@
 use super::framing::{Framing, ProtocolViolation};
 use crate::exchange::headers::{elements, is_hop_by_hop, named_in};
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
+use http::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, UPGRADE};
 use http::{Response, StatusCode, Version};
 use httparse::{ParserConfig, Status};
 use hyper::ext::ReasonPhrase;
@@ -90,9 +90,9 @@ fn parse<'a>(
         let value = HeaderValue::from_maybe_shared(read.slice_ref(line.value))
             .map_err(|_| ProtocolViolation::Head)?;
 
-        // An upgrade keeps its hop-by-hop headers, because they name the new protocol.
         let is_end_to_end = framing_headers.record(&name, &value);
-        if is_end_to_end || status == StatusCode::SWITCHING_PROTOCOLS {
+        let names_new_protocol = status == StatusCode::SWITCHING_PROTOCOLS && name == UPGRADE;
+        if is_end_to_end || names_new_protocol {
             headers.append(name, value);
         }
     }

@@ -86,9 +86,10 @@ impl RequestSender {
 
         // The `http` types admit no line break, so names and values need no escaping.
         let mut line = |name: &HeaderName, value: &HeaderValue| {
-            for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
-                prefix.extend_from_slice(part);
-            }
+            prefix.extend_from_slice(name.as_str().as_bytes());
+            prefix.extend_from_slice(b": ");
+            prefix.extend_from_slice(value.as_bytes());
+            prefix.extend_from_slice(b"\r\n");
         };
         request.headers.each(&mut line);
 
