@@ -5,7 +5,7 @@ use rustix::fd::{AsFd, OwnedFd};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UnixStream;
@@ -13,6 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval between attempts to kill a process.
 const KILL_RETRY_DELAY: Duration = Duration::from_millis(5);
+
+/// Numbers of descriptors and of private pages that an exit frees within a few milliseconds.
+const FEW_DESCRIPTORS: u64 = 256;
+const FEW_PAGES: u64 = 16_384;
 
 /// Fields of `proc_pid_stat(5)`.
 const FLAGS: usize = 9;
@@ -107,6 +111,14 @@ impl Process {
         is_exiting(Path::new(&format!("/proc/{}", self.pid)))
     }
 
+    /// Whether an exit would close the process's sockets almost immediately. False if that is
+    /// unknown.
+    pub(super) fn would_exit_quickly(&self) -> bool {
+        let folder = PathBuf::from(format!("/proc/{}", self.pid));
+        descriptors(&folder).is_some_and(|count| count <= FEW_DESCRIPTORS)
+            && private_pages(&folder).is_some_and(|count| count <= FEW_PAGES)
+    }
+
     /// Kills the process, retrying as needed. Completes when it has exited.
     pub(super) async fn kill(&self) {
         let mut failed = false;
@@ -167,6 +179,21 @@ fn is_exiting(process: &Path) -> bool {
         && exiting.iter().all(|thread| has_flag(thread))
 }
 
+/// Returns the number of open descriptors; `None` before Linux 6.2.
+fn descriptors(process: &Path) -> Option<u64> {
+    let count = std::fs::metadata(process.join("fd")).ok()?.len();
+    (count > 0).then_some(count)
+}
+
+/// Returns the resident pages that belong to no file (`proc_pid_statm(5)`).
+fn private_pages(process: &Path) -> Option<u64> {
+    let statm = std::fs::read_to_string(process.join("statm")).ok()?;
+    let mut fields = statm.split_ascii_whitespace().skip(1);
+    let resident: u64 = fields.next()?.parse().ok()?;
+    let shared: u64 = fields.next()?.parse().ok()?;
+    Some(resident.saturating_sub(shared))
+}
+
 fn start_time(pid: Pid) -> io::Result<u64> {
     stat_field(
         Path::new(&format!("/proc/{}", pid.as_raw_nonzero())),
@@ -215,6 +242,26 @@ mod tests {
         assert!(process.is_exiting());
         child.wait().unwrap();
         assert!(Process::recorded(number, started).unwrap().is_none());
+    }
+
+    #[test]
+    fn many_descriptors_or_much_memory_make_an_exit_slow() {
+        if passed_in_own_process() {
+            return;
+        }
+        let process = Process::open(rustix::process::getpid()).unwrap();
+        let are_descriptors_counted = descriptors(Path::new("/proc/self")).is_some();
+        assert_eq!(process.would_exit_quickly(), are_descriptors_counted);
+
+        let open = |_| std::fs::File::open("/dev/null").unwrap();
+        let files: Vec<_> = (0..FEW_DESCRIPTORS).map(open).collect();
+        assert!(!process.would_exit_quickly());
+        drop(files);
+
+        let bytes = FEW_PAGES as usize * rustix::param::page_size();
+        let memory = std::hint::black_box(vec![1_u8; bytes]);
+        assert!(!process.would_exit_quickly());
+        drop(memory);
     }
 
     #[test]

@@ -58,7 +58,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RECORD_PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
 /// Timeout for a write of the record, where the guardian waits for one.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval at which the guardian checks whether a silent holder is exiting.
+/// Interval at which the guardian checks whether a large, silent holder is exiting.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -427,12 +427,7 @@ impl Watch {
     async fn run(mut self) {
         let incarnation = self.incarnation;
         loop {
-            // `None` means that no deadline is pending: the process holds no address, and need not
-            // reconnect.
-            let until_check = self
-                .watched
-                .next_check_in(boot_now())
-                .map(|until_check| until_check.min(EXIT_CHECK_INTERVAL));
+            let until_check = self.next_check_in();
 
             tokio::select! {
                 biased;
@@ -486,6 +481,24 @@ impl Watch {
         let held = self.watched.into_held();
         tracing::info!(%incarnation, held = held.len(), "the node's process has ended");
         release(held, incarnation, &self.context).await;
+    }
+
+    /// Returns the time until the next check; `None` if the process holds no address, and need not
+    /// reconnect.
+    fn next_check_in(&self) -> Option<Duration> {
+        let until_deadline_check = self.watched.next_check_in(boot_now())?;
+        if until_deadline_check <= EXIT_CHECK_INTERVAL {
+            return Some(until_deadline_check);
+        }
+
+        // The closed connection reveals a quick exit sooner than a check could. Any exit must
+        // complete for an address that the kernel cannot block.
+        let needs_exit_check = self.watched.can_be_blocked() && !self.process.would_exit_quickly();
+        Some(if needs_exit_check {
+            EXIT_CHECK_INTERVAL
+        } else {
+            until_deadline_check
+        })
     }
 
     /// Whether the process is exiting, and its addresses can be released before it has exited. That
