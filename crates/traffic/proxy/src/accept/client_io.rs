@@ -419,11 +419,13 @@ impl AsyncWrite for ClientIo {
 
     /// Output that awaits its batch counts as flushed, unless the outbox has asked for the flush.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let may_await_batch = self.has_batched && self.timeouts.outbox.poll_flushed().is_ready();
-        if may_await_batch && self.socket.is_batch_due() {
-            return Poll::Ready(Ok(()));
+        let must_write = self.has_batched
+            && (self.socket.is_batch_unfinished()
+                || self.timeouts.outbox.poll_flushed().is_pending());
+        if must_write {
+            ready!(self.poll_batched(cx))?;
         }
-        self.poll_batched(cx)
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -447,11 +449,11 @@ impl AsyncWrite for ClientIo {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_batched(cx))?;
         let length = bufs.iter().map(|buf| buf.len()).sum();
         let may_batch = self.timeouts.outbox.take_batch_permission();
 
         if length > BATCHED_BYTES_MAX {
+            ready!(self.poll_batched(cx))?;
             self.group.check_lease()?;
             let written = self
                 .socket
@@ -469,7 +471,9 @@ impl AsyncWrite for ClientIo {
             return self.poll_write(cx, &output);
         }
 
-        self.socket.write_in_batch(cx, output);
+        if let Err(output) = self.socket.write_in_batch(cx, output) {
+            return self.poll_write(cx, &output);
+        }
         self.has_batched = true;
         Poll::Ready(Ok(length))
     }

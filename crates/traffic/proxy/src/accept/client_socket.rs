@@ -8,12 +8,19 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use tokio::net::TcpStream;
 
 /// A handle to a client's socket. It does not keep the socket open.
 #[derive(Clone)]
-pub struct ClientSocket(Arc<Mutex<Option<OpenSocket>>>);
+pub struct ClientSocket(Arc<SharedSocket>);
+
+struct SharedSocket {
+    open: Mutex<Option<OpenSocket>>,
+    /// Whether a batch has left output unwritten. Every flush asks, so this needs no lock.
+    is_batch_unfinished: AtomicBool,
+}
 
 struct OpenSocket {
     /// Set once the socket is bound to the relay. It is dropped first, so that a closed socket
@@ -23,8 +30,6 @@ struct OpenSocket {
     group: Arc<Group>,
     /// Output that was left to a [batch](crate::runtime::batching), and is not written yet.
     batched: Vec<u8>,
-    /// Whether that batch is still to come.
-    is_batch_due: bool,
 }
 
 impl OpenSocket {
@@ -42,68 +47,73 @@ impl OpenSocket {
 
 impl ClientSocket {
     pub(crate) fn new(stream: TcpStream, group: Arc<Group>) -> Self {
-        Self(Arc::new(Mutex::new(Some(OpenSocket {
+        let open = OpenSocket {
             bound: None,
             stream,
             group,
             batched: Vec::new(),
-            is_batch_due: false,
-        }))))
+        };
+        Self(Arc::new(SharedSocket {
+            open: Mutex::new(Some(open)),
+            is_batch_unfinished: AtomicBool::new(false),
+        }))
     }
 
     pub(crate) fn poll<T>(
         &self,
         poll: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        match &mut *self.0.lock() {
+        match &mut *self.0.open.lock() {
             Some(open) => poll(Pin::new(&mut open.stream)),
             None => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
 
-    /// Leaves output to the core's next batch. If that cannot write all of it, the task is woken
-    /// and must call [`Self::poll_batched`]. That call must also precede any further write.
-    pub(crate) fn write_in_batch(&self, cx: &Context<'_>, output: Vec<u8>) {
-        if let Some(open) = &mut *self.0.lock() {
-            open.batched = output;
-            open.is_batch_due = true;
+    /// Leaves output to the core's next batch. Hands it back if earlier output is still unwritten.
+    ///
+    /// If the batch cannot write all of it, the task is woken, and must call [`Self::poll_batched`].
+    /// That call must also precede any direct write.
+    pub(crate) fn write_in_batch(&self, cx: &Context<'_>, output: Vec<u8>) -> Result<(), Vec<u8>> {
+        match &mut *self.0.open.lock() {
+            Some(open) if open.batched.is_empty() => open.batched = output,
+            _ => return Err(output),
         }
 
-        let socket = self.clone();
+        let socket = Arc::clone(&self.0);
         write_in_batch(cx, move |_| {
-            let Some(open) = &mut *socket.0.lock() else {
+            let written = socket.open.lock().as_mut().map(OpenSocket::write_batched);
+            if !matches!(written, Some(Err(_))) {
                 return Poll::Pending;
-            };
-            open.is_batch_due = false;
-            match open.write_batched() {
-                Ok(()) => Poll::Pending,
-                Err(_) => Poll::Ready(()),
             }
+            socket.is_batch_unfinished.store(true, Ordering::Relaxed);
+            Poll::Ready(())
         });
+        Ok(())
     }
 
-    pub(crate) fn is_batch_due(&self) -> bool {
-        self.0.lock().as_ref().is_some_and(|open| open.is_batch_due)
+    pub(crate) fn is_batch_unfinished(&self) -> bool {
+        self.0.is_batch_unfinished.load(Ordering::Relaxed)
     }
 
     /// Writes the output that no batch has written yet.
     pub(crate) fn poll_batched(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(open) = &mut *self.0.lock() else {
+        let Some(open) = &mut *self.0.open.lock() else {
             return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
         };
-        loop {
-            match open.write_batched() {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    ready!(open.stream.poll_write_ready(cx))?;
-                }
-                written => return Poll::Ready(written),
+
+        while let Err(error) = open.write_batched() {
+            if error.kind() != io::ErrorKind::WouldBlock {
+                return Poll::Ready(Err(error));
             }
+            ready!(open.stream.poll_write_ready(cx))?;
         }
+        self.0.is_batch_unfinished.store(false, Ordering::Relaxed);
+        Poll::Ready(Ok(()))
     }
 
     /// Closes the socket. With `resets`, the kernel discards unsent data.
     pub(crate) fn close(&self, resets: bool) {
-        let Some(mut open) = self.0.lock().take() else {
+        let Some(mut open) = self.0.open.lock().take() else {
             return;
         };
 
@@ -114,11 +124,12 @@ impl ClientSocket {
     }
 
     pub fn is_open(&self) -> bool {
-        self.0.lock().is_some()
+        self.0.open.lock().is_some()
     }
 
     pub(crate) fn is_unbound(&self) -> bool {
         self.0
+            .open
             .lock()
             .as_ref()
             .is_some_and(|open| open.bound.is_none())
@@ -127,7 +138,7 @@ impl ClientSocket {
     /// Calls `bind` with the socket, which then counts as bound. Returns false if it has closed, or
     /// was reset.
     pub fn bind(&self, bind: impl FnOnce(BorrowedFd<'_>) -> io::Result<()>) -> io::Result<bool> {
-        let Some(open) = &mut *self.0.lock() else {
+        let Some(open) = &mut *self.0.open.lock() else {
             return Ok(false);
         };
         bind(open.stream.as_fd())?;
@@ -139,12 +150,16 @@ impl ClientSocket {
     /// Calls `call` with the socket if it is open. The connection neither reads nor writes
     /// meanwhile.
     pub fn with_socket<T>(&self, call: impl FnOnce(BorrowedFd<'_>) -> T) -> Option<T> {
-        self.0.lock().as_ref().map(|open| call(open.stream.as_fd()))
+        self.0
+            .open
+            .lock()
+            .as_ref()
+            .map(|open| call(open.stream.as_fd()))
     }
 
     /// Resets the connection, so that its next read or write fails.
     pub fn abort(&self) {
-        if let Some(open) = &*self.0.lock() {
+        if let Some(open) = &*self.0.open.lock() {
             // fails only if the socket is already broken
             rustix::net::connect_unspec(&open.stream).ok();
         }

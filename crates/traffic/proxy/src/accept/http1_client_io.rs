@@ -24,6 +24,8 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of copies of its input that a connection can hold: hyper's buffer, and those on the way
 /// to an upstream.
 const INPUT_COPIES: usize = 4;
+/// Charges are whole multiples of this size, so that an ordinary request changes none.
+const CHARGE_STEP_BYTES: usize = 4 * 1024;
 
 /// A client's stream while it carries HTTP/1.1.
 pub(crate) struct Http1ClientIo {
@@ -132,8 +134,13 @@ impl Http1ClientIo {
         };
         self.request_peak = buffered.min(self.buffer_bytes);
         self.connection_peak = self.connection_peak.max(self.request_peak);
-        self.input_charge.raise(INPUT_COPIES * self.request_peak);
+        self.input_charge
+            .raise(rounded_down(INPUT_COPIES * self.request_peak));
     }
+}
+
+const fn rounded_down(bytes: usize) -> usize {
+    bytes - bytes % CHARGE_STEP_BYTES
 }
 
 impl AsyncRead for Http1ClientIo {
@@ -150,7 +157,7 @@ impl AsyncRead for Http1ClientIo {
         // Between requests, the copies of the input are gone, and only hyper's buffer counts.
         if this.shared.is_idle() {
             this.request_peak = 0;
-            this.input_charge.set(this.connection_peak);
+            this.input_charge.set(rounded_down(this.connection_peak));
         }
 
         // This must be read before `encode` moves the encoder past the new bytes.

@@ -5,8 +5,6 @@
 //! 6). It has to agree with hyper only on valid requests, because hyper closes the connection after
 //! any other. In doubt it stops encoding.
 
-use std::io::BufRead;
-
 /// The part of a request that comes next.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Position {
@@ -127,7 +125,7 @@ impl TargetEncoder {
 
     /// Consumes bytes up to the end of a line, and returns their number.
     fn take_line(&mut self, bytes: &[u8]) -> usize {
-        let count = { bytes }.skip_until(b'\n').unwrap_or(bytes.len());
+        let count = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |at| at + 1);
         let line = &bytes[..count];
         if !line.ends_with(b"\n") {
             self.partial.extend_from_slice(line);

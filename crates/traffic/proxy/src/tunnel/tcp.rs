@@ -110,7 +110,8 @@ pub(crate) async fn serve(
             let relay = Relay::new(&tunnel, (client, Bytes::new()), (upstream, Bytes::new()));
             // The tunnel moves to a small task of its own. The present task has memory reserved for
             // serving HTTP, which its end frees.
-            tokio::task::spawn_local(run((relay, tunnel), session, accounting));
+            let rarely_used = Box::new((session, accounting));
+            tokio::task::spawn_local(run((relay, tunnel), rarely_used));
         }
         Err(error) => {
             match error {
@@ -269,19 +270,21 @@ async fn attempt(
     Ok((tunnel, stream))
 }
 
-/// The relay comes first, so that both sockets close before they stop counting.
+/// The relay comes first, so that both sockets close before they stop counting. The box keeps the
+/// task within a smaller size class of the allocator.
 #[allow(
     clippy::manual_async_fn,
     reason = "the future must not store its arguments twice"
 )]
 fn run(
     mut parts: (Relay, Tunnel),
-    mut session: Session,
-    accounting: Accounting,
+    mut rarely_used: Box<(Session, Accounting)>,
 ) -> impl Future<Output = ()> {
     async move {
         let (relay, tunnel) = &mut parts;
-        let ended = tunnel.carry(relay, Some(&mut session)).await;
+        let (session, _) = &mut *rarely_used;
+        let ended = tunnel.carry(relay, Some(session)).await;
+        let (_, accounting) = *rarely_used;
 
         // An orderly close would pass a broken stream off as complete.
         if ended != EndReason::Closed {

@@ -38,14 +38,13 @@ async fn connect_async(group: &Arc<Group>) -> (ClientIo, TcpStream) {
     (io, client)
 }
 
-/// Writes and flushes as hyper does. The batch has not run when this returns.
+/// Writes and flushes as hyper does. No batch runs meanwhile.
 async fn write_batched(io: &mut ClientIo, bytes: &[u8]) {
     io.timeouts.outbox.batch_next_write();
     let count = io.write_vectored(&[IoSlice::new(bytes)]).await.unwrap();
     assert_eq!(count, bytes.len());
 
     io.flush().await.unwrap();
-    assert!(io.socket.is_batch_due());
 }
 
 /// Writes zeros until the socket is full, and returns their number.
@@ -81,6 +80,7 @@ async fn read_all(mut client: TcpStream) -> io::Result<Vec<u8>> {
 async fn a_batch_writes_without_the_help_of_its_connection() {
     let (mut io, mut client) = connect_async(&Group::new(None)).await;
     write_batched(&mut io, b"x").await;
+    assert!(io.has_batched);
     assert_eq!(client.read_u8().await.unwrap(), b'x');
 }
 
@@ -90,9 +90,10 @@ async fn neither_a_later_write_nor_the_close_overtakes_a_batch() {
     write_batched(&mut io, b"one ").await;
     io.write_all(b"two ").await.unwrap();
     write_batched(&mut io, b"three ").await;
-    write_batched(&mut io, b"four").await;
+    write_batched(&mut io, b"four ").await;
+    write_batched(&mut io, b"five").await;
     drop(io);
-    assert_eq!(read_all(client).await.unwrap(), b"one two three four");
+    assert_eq!(read_all(client).await.unwrap(), b"one two three four five");
 
     let (mut io, client) = connect_async(&Group::new(None)).await;
     write_batched(&mut io, b"last").await;

@@ -85,13 +85,13 @@ impl RequestSender {
         }
 
         // The `http` types admit no line break, so names and values need no escaping.
-        let mut line = |name: &HeaderName, value: &HeaderValue| {
+        let write_line = |name: &HeaderName, value: &HeaderValue| {
             prefix.extend_from_slice(name.as_str().as_bytes());
             prefix.extend_from_slice(b": ");
             prefix.extend_from_slice(value.as_bytes());
             prefix.extend_from_slice(b"\r\n");
         };
-        request.headers.each(&mut line);
+        request.headers.each(write_line);
 
         let body = body.filter(|body| !body.is_end_stream());
 
