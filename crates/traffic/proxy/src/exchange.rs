@@ -607,7 +607,7 @@ impl Exchange {
                 // Nothing was sent, so any request can be retried with its body. After a pooled
                 // connection, the same upstream gets another try.
                 UpstreamError::Unsent(body) => {
-                    self.request.body = body;
+                    self.request.body = body.map(|body| *body);
                     if !reused {
                         return Err(AttemptError::Unreached);
                     }

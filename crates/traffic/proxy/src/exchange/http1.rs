@@ -104,7 +104,7 @@ pub(crate) struct HeadLimits<'a> {
 pub(crate) enum UpstreamError {
     /// The request was not sent. Returns its body.
     #[error("the connection is closed")]
-    Unsent(Option<RequestBody>),
+    Unsent(Option<Box<RequestBody>>),
     /// An error in the client's body ended the request.
     #[error("{0}")]
     Body(crate::respond::direct_response::RequestError),
@@ -266,7 +266,8 @@ impl Http1Connection {
                 Err(UpstreamError::Body((&error).into()))
             }
             Poll::Ready(Err(sending::SendError::Unsent)) => {
-                Err(UpstreamError::Unsent(link.sending.take_back()))
+                let body_for_retry = link.sending.take_back().map(Box::new);
+                Err(UpstreamError::Unsent(body_for_retry))
             }
             // A write error after the first byte also gives `Ok`. The next read then finds an early
             // response or the error.

@@ -116,7 +116,7 @@ impl Exchange {
         // Nothing was sent after this error, so a retry is safe.
         let sent = shared
             .send(request)
-            .map_err(|body| UpstreamError::Unsent(self.request.has_body.then_some(*body)))?;
+            .map_err(|body| UpstreamError::Unsent(self.request.has_body.then_some(body)))?;
 
         // Completes when the request has waited too long for the response head.
         let unanswered = async {
