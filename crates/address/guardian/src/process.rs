@@ -464,7 +464,8 @@ impl Watch {
             self.apply_pending_frames();
 
             // The process is killed if it is silent within the slack of a deadline, or still holds
-            // the address well after the deadline. So is a process that has not reconnected in time.
+            // the address well after the deadline. So is a process that has not reconnected in
+            // time.
             if self.watched.must_kill(boot_now()) {
                 tracing::error!(%incarnation, "node did not release an expiring lease; killing it");
                 self.process.kill().await;

@@ -71,8 +71,8 @@ impl ClientSocket {
 
     /// Leaves output to the core's next batch. Hands it back if earlier output is still unwritten.
     ///
-    /// If the batch cannot write all of it, the task is woken, and must call [`Self::poll_batched`].
-    /// That call must also precede any direct write.
+    /// If the batch cannot write all of it, the task is woken, and must call
+    /// [`Self::poll_batched`]. That call must also precede any direct write.
     pub(crate) fn write_in_batch(&self, cx: &Context<'_>, output: Vec<u8>) -> Result<(), Vec<u8>> {
         match &mut *self.0.open.lock() {
             Some(open) if open.batched.is_empty() => open.batched = output,

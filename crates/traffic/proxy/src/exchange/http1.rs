@@ -275,8 +275,8 @@ impl Http1Connection {
         }
     }
 
-    /// Leaves a request without a body to the core's next batch. After a failure, the task is woken,
-    /// and its own attempt fails in the same way.
+    /// Leaves a request without a body to the core's next batch. After a failure, the task is
+    /// woken, and its own attempt fails in the same way.
     fn send_in_batch(&self, cx: &Context<'_>) {
         let link = Rc::downgrade(&self.link);
         write_in_batch(cx, move |cx| {

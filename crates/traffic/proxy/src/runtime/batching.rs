@@ -19,8 +19,8 @@ thread_local! {
 
 /// Calls `write` with the core's next batch, on behalf of the task of `cx`.
 ///
-/// `write` must neither wait nor add to the batch. It returns `Ready` if the task has work left, such as an error to handle,
-/// and the task is then woken.
+/// `write` must neither wait nor add to the batch. It returns `Ready` if the task has work
+/// left, such as an error to handle. The task is then woken.
 pub(crate) fn write_in_batch(
     cx: &Context<'_>,
     write: impl FnOnce(&mut Context<'_>) -> Poll<()> + 'static,
