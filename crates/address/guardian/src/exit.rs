@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 /// Interval between attempts to kill a process.
 const KILL_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Numbers of descriptors and of private pages that an exit frees within a few milliseconds.
+/// The most descriptors and private pages of a process whose exit counts as quick.
 const FEW_DESCRIPTORS: u64 = 256;
 const FEW_PAGES: u64 = 16_384;
 

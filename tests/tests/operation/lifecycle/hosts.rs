@@ -325,7 +325,7 @@ fn a_host_on_which_the_node_could_not_work_is_refused_beforehand() {
     assert_eq!((newer.code, refusals), (1, 3), "{newer:?}");
 
     // A cloud image refuses root with a message of its own.
-    sbg.must(r#"sed -i 's/^/command="echo Please login as debian" /' /root/.ssh/authorized_keys"#);
+    sbg.must(r#"sed -i 's/^/command="echo Please login as debian" /' ~root/.ssh/authorized_keys"#);
     let as_root = DEPLOY.replace("admin", "root");
     assert_refused(&field, &as_root, &["sbg-1", "Please login as debian"]);
 

@@ -322,7 +322,7 @@ impl ClientIo {
 
     /// Returns the next bytes without consuming them; none at the end of the input.
     pub(crate) async fn read_ahead(&mut self) -> io::Result<&[u8]> {
-        // A client's first bytes have usually arrived before its connection is accepted.
+        // A client's first bytes may have arrived before its connection is accepted.
         if self.unread.is_empty() {
             match self.socket.with_socket(read_now) {
                 Some(Ok(first)) => {

@@ -24,7 +24,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of copies of its input that a connection can hold: hyper's buffer, and those on the way
 /// to an upstream.
 const INPUT_COPIES: usize = 4;
-/// Charges are whole multiples of this size, so that an ordinary request changes none.
+/// Charges are whole multiples of this size, so that a head below 1 KiB changes none.
 const CHARGE_STEP_BYTES: usize = 4 * 1024;
 
 /// A client's stream while it carries HTTP/1.1.

@@ -109,7 +109,7 @@ pub(crate) fn size(headers: &HeaderMap) -> usize {
 
 pub(crate) fn address(address: IpAddr) -> HeaderValue {
     let text = match address {
-        // `to_string` takes several times as long.
+        // This avoids the formatting machinery of `to_string` for each connection.
         IpAddr::V4(address) => {
             let mut text = String::with_capacity("255.255.255.255.".len());
             for octet in address.octets() {

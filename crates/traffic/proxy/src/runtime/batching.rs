@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::task::{Context, Poll, Waker};
 use tokio::task::{spawn_local, unconstrained};
 
-/// Largest write that joins a batch. The copy of a larger one would cost more than it saves.
+/// Largest write to a client that joins a batch, because the batch needs a copy.
 pub(crate) const BATCHED_BYTES_MAX: usize = 4 * 1024;
 
 thread_local! {

@@ -250,6 +250,25 @@ mod tests {
     }
 
     #[test]
+    fn an_upgrade_keeps_only_the_hop_by_hop_header_that_names_its_protocol() {
+        let head = whole(
+            "HTTP/1.1 101 Switching Protocols\r\n\
+             Upgrade: websocket\r\n\
+             Connection: Upgrade, X-Own\r\n\
+             X-Own: 1\r\n\
+             Keep-Alive: timeout=5\r\n\
+             X-Twinsite-Token: 9.9\r\n\
+             Sec-WebSocket-Accept: a\r\n\
+             \r\n",
+        );
+
+        let headers = head.response.headers();
+        let mut names: Vec<_> = headers.keys().map(HeaderName::as_str).collect();
+        names.sort_unstable();
+        assert_eq!(names, ["sec-websocket-accept", "upgrade"]);
+    }
+
+    #[test]
     fn hop_by_hop_headers_are_not_forwarded() {
         let head = whole(
             "HTTP/1.1 200 Fine\r\n\
