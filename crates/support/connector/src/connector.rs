@@ -27,9 +27,10 @@ const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(50);
 /// The intended use of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// Ordinary requests and responses.
+    /// Ordinary requests and responses. The server may accept the connection only with its first
+    /// bytes, or its close.
     Requests,
-    /// A protocol upgrade, which always uses HTTP/1.1. The caller must send its request immediately.
+    /// The same for a protocol upgrade, which always uses HTTP/1.1.
     Upgrade,
     /// Only shows that a cleartext target listens. Its server accepts no TCP connection, if the
     /// caller drops the stream immediately.
@@ -114,11 +115,7 @@ impl Connector {
             format!("{host}:{port}")
         };
         Ok(self
-            .connect(
-                &ConnectTarget::cleartext(address),
-                Purpose::Requests,
-                timeout,
-            )
+            .connect(&ConnectTarget::cleartext(address), Purpose::Tunnel, timeout)
             .await?
             .0)
     }
@@ -314,8 +311,8 @@ impl SocketOpener<'_> {
 
 async fn connect_address(address: SocketAddr, purpose: Purpose) -> io::Result<TcpStream> {
     let connected = match purpose {
-        Purpose::Requests | Purpose::Tunnel => TcpStream::connect(address).await,
-        Purpose::Upgrade => connect_for_request(address).await,
+        Purpose::Requests | Purpose::Upgrade => connect_for_request(address).await,
+        Purpose::Tunnel => TcpStream::connect(address).await,
         Purpose::Probe => connect_half_open(address).await,
     };
     connected.map_err(|error| crate::shortage::disambiguate(error, address))

@@ -6,6 +6,7 @@ pub(crate) mod client_hello;
 pub(crate) mod client_io;
 pub(crate) mod client_socket;
 pub(crate) mod client_stream;
+pub(crate) mod client_timeouts;
 pub(crate) mod connection;
 pub(crate) mod connection_tracker;
 pub(crate) mod fair_share;

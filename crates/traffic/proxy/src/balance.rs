@@ -45,7 +45,22 @@ pub(crate) fn choose<'a>(
     tried: &[UpstreamName],
     turns: &RoundRobin,
 ) -> Option<&'a Upstream> {
-    let choose_among = |is_eligible: &dyn Fn(&Upstream) -> bool| {
+    // Fast path: the winner among all upstreams of a tier also wins among any part of them.
+    if selection.balance == Balance::IpHash && !selection.is_uneven && tried.is_empty() {
+        let best_tier = table.tiers(selection, ip).next()?;
+        let members = best_tier.iter().map(|index| &table.upstreams[*index]);
+        if let Some(winner) = by_hash(members, client)
+            && !winner.load.outlier_detector.is_ejected()
+            && winner.load.slow_start_state.share().is_none()
+        {
+            return Some(winner);
+        }
+    }
+
+    let choose_among = |skips_ejected: bool| {
+        let is_eligible =
+            |upstream: &Upstream| !skips_ejected || !upstream.load.outlier_detector.is_ejected();
+
         table.tiers(selection, ip).find_map(|tier| {
             let candidates = tier
                 .iter()
@@ -65,14 +80,13 @@ pub(crate) fn choose<'a>(
         })
     };
 
-    let is_not_ejected = |upstream: &Upstream| !upstream.load.outlier_detector.is_ejected();
     if table.ejects()
-        && let Some(upstream) = choose_among(&is_not_ejected)
+        && let Some(upstream) = choose_among(true)
     {
         return Some(upstream);
     }
 
-    choose_among(&|_| true)
+    choose_among(false)
 }
 
 fn has_free_slot(upstream: &Upstream) -> bool {

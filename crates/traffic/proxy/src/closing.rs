@@ -12,7 +12,7 @@
 //! - **A TCP session has lost its server** (`route/table/sessions.rs`): the specification or the
 //!   node's orders for a route with `primary_only` exclude it.
 //! - **The room or its media has moved** (`balance/live_rooms.rs`): the cluster has agreed on that.
-//! - **One end is silent** (`accept/client_io.rs`, `tunnel.rs`, `respond/body.rs`): a timeout of
+//! - **One end is silent** (`accept/client_timeouts.rs`, `tunnel.rs`, `respond/body.rs`): a timeout of
 //!   the specification has passed.
 //! - **The node is full** (`accept/fair_share.rs`): a much smaller client has sent a request, and
 //!   no connection with less [`Work`] can give way.

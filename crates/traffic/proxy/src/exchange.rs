@@ -4,6 +4,7 @@
 //! The futures of the less common steps are boxed, so that they do not enlarge every request's
 //! future.
 
+pub(crate) mod address_text;
 pub(crate) mod headers;
 pub(crate) mod http1;
 pub(crate) mod http2;
@@ -29,12 +30,12 @@ use crate::respond::finish::ResponseFinalizer;
 use crate::route::route_options::UpstreamChoice;
 use crate::route::table::{Route, RoutingTable, Upstream};
 use crate::runtime::context::Core;
-use crate::tunnel::Tunnel;
 use crate::tunnel::upgrade::UpgradeKind;
+use crate::tunnel::{PendingTunnel, Tunnel};
+use address_text::AddressText;
 use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, Version, header};
 use http1::{ProtocolViolation, UpstreamError};
-use hyper::upgrade::OnUpgrade;
 use pool::{Connection, Sender};
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -65,20 +66,17 @@ pub(crate) struct UpstreamRequest {
     pub(crate) target: PathAndQuery,
     pub(crate) headers: UpstreamHeaders,
     /// `None` if there is no body, or if it is being sent.
-    pub(crate) body: Option<RequestBody>,
+    pub(crate) body: Option<Box<RequestBody>>,
     pub(crate) has_body: bool,
     /// Whether it has a step of a [`login`].
     pub(crate) has_login: bool,
-    /// Yields the client's connection after an upgrade. It is set until the tunnel takes it.
-    pub(crate) client_upgrade: Option<OnUpgrade>,
     pub(crate) upgrade: Option<UpgradeKind>,
     pub(crate) room: Option<RoomKey>,
     pub(crate) affinity: Option<Box<Affinity>>,
     /// The route's own hash key for balancing, and the data for header edits that name the
     /// upstream.
     pub(crate) choice: Option<Box<UpstreamChoice>>,
-    /// The client's address as a header value.
-    pub(crate) address: HeaderValue,
+    pub(crate) address: AddressText,
     pub(crate) client_ip: IpAddr,
 }
 
@@ -147,12 +145,12 @@ impl Exchange {
             "request",
             route = %self.table.routes[self.route].name,
             method = %self.request.method,
-            client = self.request.address.to_str().unwrap_or_default(),
+            client = %self.request.client_ip,
         )
     }
 
     /// Returns an upstream's response, or else the response for the error.
-    pub(crate) async fn answer(mut self: Box<Self>) -> Response<ResponseBody> {
+    pub(crate) async fn answer(mut self: Box<Self>) -> Response<Box<ResponseBody>> {
         let table = Arc::clone(&self.table);
 
         // A client that leaves drops this future. If the client had waited long, the guard may then
@@ -199,6 +197,7 @@ impl Exchange {
 
                 // gRPC and event streams time out only if the operator has changed the default.
                 if idle_timeout == streams::DEFAULT_TIMEOUT
+                    && !response.body().has_arrived()
                     && streams::may_be_quiet(response.headers())
                 {
                     response.body_mut().allow_silence();
@@ -400,7 +399,7 @@ impl Exchange {
         let ip = self.finish.context.group.floating_ip();
         let choice = self.request.choice.as_ref();
         let hash_key = choice.and_then(|choice| choice.hash_key.as_ref());
-        let key = hash_key.unwrap_or(&self.request.address).as_bytes();
+        let key = hash_key.map_or(self.request.address.as_bytes(), HeaderValue::as_bytes);
         let turns = &self.finish.core.turns;
 
         match choose(table, &route.selection, ip, key, tried, turns) {
@@ -544,10 +543,10 @@ impl Exchange {
         // a connection to one client. The loop repeats at most once, after a stale pooled
         // connection.
         let mut needs_new_connection =
-            self.request.client_upgrade.is_some() || upstream.target.proxy_protocol.is_some();
+            self.request.upgrade.is_some() || upstream.target.proxy_protocol.is_some();
         loop {
             let connection = if needs_new_connection {
-                let purpose = if self.request.client_upgrade.is_some() {
+                let purpose = if self.request.upgrade.is_some() {
                     Purpose::Upgrade
                 } else {
                     Purpose::Requests
@@ -607,7 +606,7 @@ impl Exchange {
                 // Nothing was sent, so any request can be retried with its body. After a pooled
                 // connection, the same upstream gets another try.
                 UpstreamError::Unsent(body) => {
-                    self.request.body = body.map(|body| *body);
+                    self.request.body = body;
                     if !reused {
                         return Err(AttemptError::Unreached);
                     }
@@ -698,11 +697,12 @@ impl Exchange {
             .filter(|kind| agreed.is_some_and(|to| self.has_requested(*kind, to)));
 
         // A tunnel needs both connections for itself, which only HTTP/1.1 allows.
-        let (UpstreamBody::Http1(Some((connection, _))), Some(kind), Some(client)) =
-            (from, kind, self.request.client_upgrade.take())
-        else {
+        let (UpstreamBody::Http1(Some((connection, _))), Some(kind)) = (from, kind) else {
             return Err(reject_response(upstream, ProtocolViolation::Upgrade));
         };
+        let connection = connection
+            .into_upgraded()
+            .ok_or(RequestError::Unreachable)?;
 
         // `of_upgrade` registers the tunnel with its room, so that a later move asks the tunnel to
         // close. The check below finds an earlier move. In this order, no move is missed.
@@ -715,8 +715,8 @@ impl Exchange {
         );
 
         // `remembered` is this node's current record of the room's upstream. If it names another
-        // one, the handshake is repeated there, and needs the client's connection back. A body
-        // rules that out, because this attempt has consumed it.
+        // one, the handshake is repeated there. A body rules that out, because this attempt has
+        // consumed it.
         if let Some(room) = self.request.room
             && !self.request.has_body
             && core
@@ -724,14 +724,15 @@ impl Exchange {
                 .remembered(room)
                 .is_some_and(|place| place != upstream.name)
         {
-            self.request.client_upgrade = Some(client);
             return Ok(UpstreamResult::RoomMoved(room));
         }
 
         // The tunnel takes the request's place within the upstream's `connections_max`. It starts
         // copying once hyper has sent the 101 response that is returned here.
         tunnel.inherit_slot(self.guards.upstream.as_mut());
-        tokio::task::spawn_local(tunnel.run(client, connection));
+        let pending = PendingTunnel::new(tunnel, connection);
+        self.finish.context.pending_tunnel.set(Some(pending));
+
         // The body has no connection, because the tunnel has taken it.
         headers::confirm_upgrade(response.headers_mut());
         Ok(UpstreamResult::Answered(UpstreamResponse {
@@ -809,11 +810,7 @@ fn reject_response(upstream: &Upstream, violation: ProtocolViolation) -> Request
 
 /// Whether a browser will show the response, and can safely repeat the request.
 pub(crate) fn is_page_view(request: &UpstreamRequest) -> bool {
-    let mut wants_html = false;
-    request.headers.each(|name, value| {
-        wants_html |= name == header::ACCEPT && value.as_bytes().starts_with(b"text/html");
-    });
-    wants_html && request.method == Method::GET
+    request.headers.accepts("text/html") && request.method == Method::GET
 }
 
 /// Takes one retry from the core's budget. Fails if the budget is used up.

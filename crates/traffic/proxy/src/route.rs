@@ -5,6 +5,7 @@ pub(crate) mod client_address;
 mod conditions;
 pub(crate) mod edits;
 pub(crate) mod forward;
+pub(crate) mod header_summary;
 mod host;
 pub(crate) mod match_input;
 mod misdirected;

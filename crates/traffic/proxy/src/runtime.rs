@@ -5,6 +5,8 @@ pub(crate) mod clock;
 pub(crate) mod context;
 pub(crate) mod cores;
 pub(crate) mod descriptors;
+pub(crate) mod direct_io;
+pub(crate) mod latch;
 pub(crate) mod memory;
 pub(crate) mod poll_on_wake;
 pub(crate) mod timers;

@@ -12,12 +12,11 @@ mod send_queue;
 pub(crate) mod tcp;
 pub(crate) mod upgrade;
 
+use crate::accept::client_stream::ClientStream;
 use crate::accept::fair_share::WorkGuard;
 use crate::accept::group::{CloseMode, CountGuard, CounterKind, Phase, cut_off};
-use crate::accept::http1_client_io::Http1ClientIo;
 use crate::balance::live_rooms::{CloseReason, LiveRoom};
 use crate::closing::Work;
-use crate::exchange::http1::Http1Connection;
 use crate::observe::guards::Guard;
 use crate::observe::outcomes::TunnelClient;
 use crate::respond::finish::ResponseFinalizer;
@@ -26,10 +25,9 @@ use crate::runtime::context::{ConnectionGuard, Context};
 use crate::runtime::memory::MemoryAccount;
 use crate::runtime::poll_on_wake::poll_on_wake;
 use crate::runtime::timers::coarse_now;
+use bytes::Bytes;
 use copy::Relay;
 use frames::{GOING_AWAY, SERVICE_RESTART};
-use hyper::upgrade::{OnUpgrade, Parts};
-use hyper_util::rt::TokioIo;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -39,6 +37,7 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
+use twinsite_connector::Stream;
 use twinsite_model::RoomKey;
 use upgrade::UpgradeKind;
 
@@ -121,6 +120,37 @@ pub(crate) struct Tunnel {
     live: Option<LiveRoom>,
 }
 
+/// The tunnel of an upgrade, until the client has got its 101 response.
+pub(crate) struct PendingTunnel {
+    tunnel: Tunnel,
+    /// The upstream's stream, and the bytes that were read ahead from it.
+    upstream: (Stream, Bytes),
+}
+
+impl PendingTunnel {
+    pub(crate) fn new(tunnel: Tunnel, upstream: (Stream, Bytes)) -> Box<Self> {
+        Box::new(Self { tunnel, upstream })
+    }
+
+    /// Starts copying, in a small task of its own. The connection's task has memory reserved for
+    /// serving HTTP, which its end frees.
+    pub(crate) fn start(self: Box<Self>, client: (ClientStream, Bytes)) {
+        let Self {
+            mut tunnel,
+            upstream,
+        } = *self;
+        let mut copy = Relay::new(&tunnel, client, upstream);
+
+        tokio::task::spawn_local(async move {
+            let ended = tunnel.carry(&mut copy, None).await;
+            tunnel.announce_end(&mut copy, ended).await;
+
+            drop(copy); // close both sockets before they stop counting
+            ended.count();
+        });
+    }
+}
+
 impl Tunnel {
     fn new(context: &Context, upstream: &Upstream, idle_timeout: Duration) -> Self {
         context
@@ -173,55 +203,8 @@ impl Tunnel {
         self.opened.slot = request.and_then(|request| request.slot.take());
     }
 
-    /// Copies bytes until the tunnel ends.
-    #[allow(
-        clippy::manual_async_fn,
-        reason = "the future must not store its arguments twice"
-    )]
-    pub(crate) fn run(
-        mut self,
-        client: OnUpgrade,
-        upstream: Box<Http1Connection>,
-    ) -> impl Future<Output = ()> {
-        // An `async fn` would store its arguments twice, for as long as the tunnel is open.
-        async move {
-            let Some(mut copy) = Box::pin(self.connect(client, upstream)).await else {
-                return;
-            };
-            let ended = self.relay(&mut copy).await;
-            drop(copy); // close both sockets before they stop counting
-            ended.count();
-        }
-    }
-
-    /// Waits for the upgrade of the client's connection.
-    async fn connect(
-        &mut self,
-        client: OnUpgrade,
-        upstream: Box<Http1Connection>,
-    ) -> Option<Relay> {
-        let upgraded = async { Some((upstream.into_upgraded().await?, client.await.ok()?)) };
-        let ((upstream, from_upstream), client) = tokio::select! {
-            biased;
-            both = upgraded => both?,
-            () = cut_off(&mut self.phases) => return None,
-            () = self.guard.permit.share.revoked() => return None,
-        };
-        let Ok(Parts { io, read_buf, .. }) = client.downcast::<TokioIo<Http1ClientIo>>() else {
-            tracing::error!("upgrade on an unknown connection type");
-            return None;
-        };
-
-        Some(Relay::new(
-            self,
-            io.into_inner().into_parts(read_buf),
-            (upstream, from_upstream),
-        ))
-    }
-
-    /// Copies bytes, and then sends the close frame that the reason for the end requires.
-    async fn relay(&mut self, copy: &mut Relay) -> EndReason {
-        let ended = self.carry(copy, None).await;
+    /// Sends the close frame that the reason for the end requires, if any.
+    async fn announce_end(&mut self, copy: &mut Relay, ended: EndReason) {
         if self.is_websocket
             && let Some(frame) = ended.close_frame()
         {
@@ -232,7 +215,6 @@ impl Tunnel {
                 () = Box::pin(copy.send_close_frame(frame)) => {}
             }
         }
-        ended
     }
 
     /// Copies bytes until both sides close, or an event ends the tunnel.

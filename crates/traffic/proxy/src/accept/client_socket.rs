@@ -2,11 +2,11 @@
 
 use super::group::{CountGuard, CounterKind, Group};
 use crate::runtime::batching::write_in_batch;
+use crate::runtime::direct_io;
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
@@ -37,7 +37,7 @@ impl OpenSocket {
     fn write_batched(&mut self) -> io::Result<()> {
         while !self.batched.is_empty() {
             self.group.check_lease()?;
-            let count = self.stream.try_write(&self.batched)?;
+            let count = direct_io::write_now(&self.stream, &self.batched)?;
             // This also frees the buffer, which an idle connection must not keep.
             self.batched = self.batched.split_off(count);
         }
@@ -59,12 +59,13 @@ impl ClientSocket {
         }))
     }
 
+    #[inline]
     pub(crate) fn poll<T>(
         &self,
-        poll: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>,
+        poll: impl FnOnce(&mut TcpStream) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         match &mut *self.0.open.lock() {
-            Some(open) => poll(Pin::new(&mut open.stream)),
+            Some(open) => poll(&mut open.stream),
             None => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
@@ -101,12 +102,12 @@ impl ClientSocket {
             return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
         };
 
-        while let Err(error) = open.write_batched() {
-            if error.kind() != io::ErrorKind::WouldBlock {
-                return Poll::Ready(Err(error));
-            }
-            ready!(open.stream.poll_write_ready(cx))?;
+        while !open.batched.is_empty() {
+            open.group.check_lease()?;
+            let count = ready!(direct_io::poll_write(cx, &mut open.stream, &open.batched))?;
+            open.batched = open.batched.split_off(count);
         }
+
         self.0.is_batch_unfinished.store(false, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }

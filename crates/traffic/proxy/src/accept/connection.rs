@@ -12,7 +12,7 @@ use super::http2::Http2Server;
 use super::listeners::{Endpoints, watch_http2_client};
 use super::port_role::PortRole;
 use super::{rejections, short_keep_alive};
-use crate::exchange::headers;
+use crate::exchange::address_text::AddressText;
 use crate::observe::guards::Guard;
 use crate::respond::overload_response::send_overload_response;
 use crate::route::forward::answer;
@@ -24,7 +24,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{sleep_until, timeout};
 
 /// Idle timeout while the node is nearly full.
 const NEARLY_FULL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -116,11 +116,11 @@ async fn serve_admitted(
         });
     }
 
-    let timeouts = Arc::clone(&io.timeouts);
+    let timeouts = Rc::clone(&io.timeouts);
     let socket = io.socket.clone();
     let mut phases = group.phases();
     phases.mark_changed(); // also see a phase that was set before subscribing
-    let deadline = Instant::now() + head_timeout;
+    let deadline = timeouts.first_deadline();
 
     let negotiation = handshake(&core, io, ends, role, &limits.proxy_protocol_from, deadline);
     let negotiated = tokio::select! {
@@ -144,7 +144,9 @@ async fn serve_admitted(
     };
 
     // The wait above may have consumed a change of phase, which `drive` must still see.
-    phases.mark_changed();
+    if group.is_leaving() {
+        phases.mark_changed();
+    }
 
     // The limits on connections and on memory apply per client. The permit was taken for the peer,
     // so it changes hands if a load balancer's PROXY header has named another client.
@@ -157,15 +159,15 @@ async fn serve_admitted(
 
     let context = Rc::new(Context {
         client,
-        // The client's address as a header value, formatted once for all requests.
-        address: headers::address(client.ip().to_canonical()),
+        address: AddressText::of(client.ip().to_canonical()),
         port: local.port(),
         local_ip: local.ip(),
         scheme: role.scheme(),
         group: Arc::clone(&group),
-        timeouts: Arc::clone(&timeouts),
+        timeouts: Rc::clone(&timeouts),
         guard: Rc::clone(guard),
         login: RefCell::default(),
+        pending_tunnel: Cell::default(),
     });
 
     if let Protocol::Tcp(route) = protocol {
@@ -178,15 +180,15 @@ async fn serve_admitted(
         timeouts.set_framed();
         socket.with_socket(|socket| watch_http2_client(socket));
 
-        // Boxed, so that the far more numerous connections of HTTP/1.1 do not reserve its memory.
-        Box::pin(drive(
-            Http2Server::new(core, Rc::clone(&context), stream, limits.head_bytes_max),
+        let mut server = Http2Server::new(core, Rc::clone(&context), stream, limits.head_bytes_max);
+        drive(
+            &mut server,
             Http2Server::graceful_shutdown,
             ShutdownPolicy::of_http2(is_short),
             &context,
             &admission,
             &mut phases,
-        ))
+        )
         .await;
     } else {
         let service = service_fn(|request: Request<Incoming>| {
@@ -195,18 +197,17 @@ async fn serve_admitted(
 
         // The buffer bounds the request head. hyper accepts no size below 8 KiB.
         let buffer_bytes = (limits.head_bytes_max as usize).max(8 * 1024);
-        let io = Http1ClientIo::new(stream, Arc::clone(&timeouts), buffer_bytes);
-        let connection = http1::Builder::new()
+        let io = Http1ClientIo::new(stream, Rc::clone(&timeouts), buffer_bytes);
+        let mut connection = http1::Builder::new()
             // `drive` enforces the head timeout instead of hyper. It tells a slow head from an idle
             // connection, and needs no timer per request.
             .header_read_timeout(None)
             .max_buf_size(buffer_bytes)
-            .serve_connection(TokioIo::new(io), service)
-            .with_upgrades();
+            .serve_connection(TokioIo::new(io), service);
 
         let ended = drive(
-            connection,
-            http1::UpgradeableConnection::graceful_shutdown,
+            &mut connection,
+            http1::Connection::graceful_shutdown,
             ShutdownPolicy::WhenClosed,
             &context,
             &admission,
@@ -214,10 +215,16 @@ async fn serve_admitted(
         )
         .await;
 
-        // A request that hyper cannot parse never reaches `answer`, so it is counted and logged
-        // here.
-        if let Some(Err(error)) = ended {
-            rejections::record_http1(&core, &context, &error);
+        match (ended, context.pending_tunnel.take()) {
+            // hyper ends after a 101 response, and leaves the stream open.
+            (Some(Ok(())), Some(tunnel)) => {
+                let http1::Parts { io, read_buf, .. } = connection.into_parts();
+                tunnel.start(io.into_inner().into_parts(read_buf));
+            }
+            // A request that hyper cannot parse never reaches `answer`, so it is counted and logged
+            // here.
+            (Some(Err(error)), _) => rejections::record_http1(&core, &context, &error),
+            _ => {}
         }
     }
 }
@@ -263,16 +270,16 @@ enum Event {
 /// serving a request. It expires if the client stays idle, sends its head too slowly, or stops
 /// reading.
 ///
-/// Only a change of `phases` has an effect, so the caller must mark the present phase as changed.
-async fn drive<C: Future>(
-    connection: C,
+/// Only a change of `phases` has an effect, so the caller must mark any phase but `Open` as changed.
+async fn drive<C: Future + Unpin>(
+    connection: &mut C,
     shut_down: impl Fn(Pin<&mut C>),
     policy: ShutdownPolicy,
     context: &Context,
     admission: &Admission,
     phases: &mut watch::Receiver<Phase>,
 ) -> Option<C::Output> {
-    tokio::pin!(connection);
+    let mut connection = Pin::new(connection);
     let timeouts = &*context.timeouts;
     let permit = &context.guard.permit.share;
 
@@ -326,8 +333,7 @@ async fn drive<C: Future>(
                 if sends_goaway || timeouts.is_idle() {
                     shut_down(connection.as_mut());
                 }
-                finish_gracefully(connection.as_mut(), phases).await;
-                break;
+                return finish_gracefully(connection.as_mut(), phases).await;
             }
             // There is no grace period. A node that loses its lease may send no more bytes, and a
             // revoked connection must free its resources now.
@@ -369,10 +375,10 @@ async fn if_present<F: Future>(future: Option<F>) -> Option<F::Output> {
 async fn finish_gracefully<C: Future>(
     connection: Pin<&mut C>,
     phases: &mut watch::Receiver<Phase>,
-) {
+) -> Option<C::Output> {
     tokio::select! {
         biased;
-        _ = timeout(CLOSE_GRACE_PERIOD, connection) => {}
-        () = cut_off(phases) => {}
+        ended = timeout(CLOSE_GRACE_PERIOD, connection) => ended.ok(),
+        () = cut_off(phases) => None,
     }
 }

@@ -14,13 +14,13 @@ mod tests;
 
 use super::port_role::Service;
 use crate::closing::Work;
+use crate::runtime::latch::Latch;
 use ledger::Ledger;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use tokio_util::sync::CancellationToken;
 
 /// The first permits, up to this fraction of the limit, belong to no client. An ordinary load
 /// therefore takes no lock.
@@ -95,7 +95,7 @@ struct Usage {
     share: Arc<FairShare>,
     /// The limit at the time of the application.
     max: u32,
-    revoked: CancellationToken,
+    revoked: Latch,
     /// Number of running requests and tunnels.
     running: AtomicU32,
     is_tunnel: AtomicBool,
@@ -154,7 +154,7 @@ impl Holders {
             return None;
         }
 
-        self.remove(id)?.revoked.cancel();
+        self.remove(id)?.revoked.set();
         self.leaving += 1;
         Some(())
     }
@@ -246,7 +246,7 @@ impl FairShare {
             service,
             share: Arc::clone(self),
             max,
-            revoked: CancellationToken::new(),
+            revoked: Latch::default(),
             running: AtomicU32::new(0),
             is_tunnel: AtomicBool::new(false),
             is_provisional: AtomicBool::new(is_provisional),
@@ -363,10 +363,10 @@ impl SharePermit {
         Some(WorkGuard(Arc::clone(usage)))
     }
 
-    /// Completes when the holder must give way.
+    /// Completes when the holder must give way. Only one task at a time may wait.
     pub(crate) async fn revoked(&self) {
         match &self.tracked {
-            Some(usage) => usage.revoked.cancelled().await,
+            Some(usage) => usage.revoked.wait().await,
             None => std::future::pending().await,
         }
     }

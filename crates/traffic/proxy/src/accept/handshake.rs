@@ -4,8 +4,9 @@
 //! The larger steps are boxed, so that a connection does not keep their memory.
 
 use super::client_hello::{self, Hello, HelloError};
-use super::client_io::{ClientIo, ClientTimeouts};
+use super::client_io::ClientIo;
 use super::client_stream::ClientStream;
+use super::client_timeouts::ClientTimeouts;
 use super::listeners::Endpoints;
 use super::port_role::PortRole;
 use super::proxy_protocol::{self, ProxyProtocolError};
@@ -17,6 +18,7 @@ use crate::runtime::context::Core;
 use rustls::HandshakeKind;
 use std::io;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -199,7 +201,7 @@ async fn accept_tls(
     let mut stall = StallGuard {
         outcomes,
         key,
-        connection: Some(Arc::clone(&io.timeouts)),
+        connection: Some(Rc::clone(&io.timeouts)),
     };
 
     // The first poll answers the `ClientHello`. The turn ends when the core has looked for other
@@ -247,7 +249,7 @@ struct StallGuard<'a> {
     outcomes: &'a OutcomeCounters,
     key: OutcomeKey,
     /// `None` disarms the guard, once the client has replied.
-    connection: Option<Arc<ClientTimeouts>>,
+    connection: Option<Rc<ClientTimeouts>>,
 }
 
 impl Drop for StallGuard<'_> {

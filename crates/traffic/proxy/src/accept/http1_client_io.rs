@@ -4,16 +4,15 @@
 //! hyper does not reveal the size of its buffer, so this stream estimates the buffer's charge from
 //! the reads.
 
-use super::client_io::ClientTimeouts;
 use super::client_stream::ClientStream;
-use super::read_ahead::read_and;
+use super::client_timeouts::ClientTimeouts;
+use super::read_ahead::{READ_BYTES, read_and};
 use super::target_encoder::TargetEncoder;
 use crate::runtime::memory::{Charge, SLOW_READ_BYTES};
 use bytes::{Buf, Bytes};
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -30,7 +29,7 @@ const CHARGE_STEP_BYTES: usize = 4 * 1024;
 /// A client's stream while it carries HTTP/1.1.
 pub(crate) struct Http1ClientIo {
     stream: ClientStream,
-    shared: Arc<ClientTimeouts>,
+    shared: Rc<ClientTimeouts>,
     encoder: TargetEncoder,
     /// Input that has grown by encoding and that hyper has not read yet.
     unread: Bytes,
@@ -49,7 +48,7 @@ pub(crate) struct Http1ClientIo {
 impl Http1ClientIo {
     pub(crate) fn new(
         stream: ClientStream,
-        shared: Arc<ClientTimeouts>,
+        shared: Rc<ClientTimeouts>,
         buffer_bytes: usize,
     ) -> Self {
         Self {
@@ -69,7 +68,7 @@ impl Http1ClientIo {
     /// Returns the stream of an upgraded connection and its unread input, which begins with
     /// `buffered`.
     pub(crate) fn into_parts(self, buffered: Bytes) -> (ClientStream, Bytes) {
-        self.shared.unflushed.store(0, Ordering::Relaxed);
+        self.shared.unflushed.set(0);
         let unread = if self.unread.is_empty() {
             buffered
         } else {
@@ -105,12 +104,16 @@ impl Http1ClientIo {
         } else {
             None
         };
-        match limit {
-            None => ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?,
-            limit => ready!(read_and(cx, &mut self.stream, limit, |_, read| {
+
+        if limit.is_none() && self.encoder.is_within_body() {
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        } else {
+            // For a head, the core's buffer and a copy are cheaper than hyper's uninitialised one.
+            let limit = limit.unwrap_or(READ_BYTES).min(buf.remaining());
+            ready!(read_and(cx, &mut self.stream, Some(limit), |_, read| {
                 buf.put_slice(read);
                 Poll::Ready(Ok(()))
-            }))?,
+            }))?;
         }
 
         // Encoding makes the bytes longer, so they may not fit into `buf`. The read is undone,
@@ -204,22 +207,19 @@ impl AsyncWrite for Http1ClientIo {
         let this = self.get_mut();
         if this.shared.outbox.poll_flushed().is_ready() {
             ready!(Pin::new(&mut this.stream).poll_flush(cx))?;
-            this.shared.unflushed.store(0, Ordering::Relaxed);
+            this.shared.unflushed.set(0);
             return Poll::Ready(Ok(()));
         }
 
         ready!(this.poll_unwritten(cx))?;
-        let queued = std::mem::take(&mut *this.shared.outbox.bytes.lock());
+        let queued = this.shared.outbox.bytes.take();
         this.unwritten = queued.into();
         ready!(this.poll_unwritten(cx))?;
         ready!(Pin::new(&mut this.stream).poll_flush(cx))?;
-        this.shared.unflushed.store(0, Ordering::Relaxed);
+        this.shared.unflushed.set(0);
 
         // The request that waits for this flush runs in the same task.
-        this.shared
-            .outbox
-            .is_pending
-            .store(false, Ordering::Relaxed);
+        this.shared.outbox.is_pending.set(false);
         cx.waker().wake_by_ref();
         Poll::Ready(Ok(()))
     }

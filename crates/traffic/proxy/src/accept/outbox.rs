@@ -1,24 +1,23 @@
 //! The response bytes that wait for an HTTP/1.1 client.
 
 use http::Response;
-use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll};
 
 /// Bytes that a request sends past hyper, after all that hyper has buffered.
 ///
-/// The request and the stream run in one task. The lock is taken only after a flush was requested.
+/// The request and the stream run in one task.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    pub(crate) is_pending: AtomicBool,
+    pub(crate) is_pending: Cell<bool>,
     /// Whether the next write may join a batch.
-    is_batched: AtomicBool,
-    pub(crate) bytes: Mutex<Vec<u8>>,
+    is_batched: Cell<bool>,
+    pub(crate) bytes: RefCell<Vec<u8>>,
 }
 
 impl Outbox {
     pub(crate) fn send_interim(&self, cx: &Context<'_>, response: &Response<()>) {
-        let mut bytes = self.bytes.lock();
+        let mut bytes = self.bytes.borrow_mut();
         let status = response.status();
         let reason = status.canonical_reason().unwrap_or_default();
         bytes.extend(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).bytes());
@@ -31,24 +30,23 @@ impl Outbox {
 
     /// Makes the next write a part of a [batch](crate::runtime::batching).
     pub(crate) fn batch_next_write(&self) {
-        self.is_batched.store(true, Ordering::Relaxed);
+        self.is_batched.set(true);
     }
 
     /// Whether this write may join a batch.
     pub(crate) fn take_batch_permission(&self) -> bool {
-        // A load is cheaper than a swap, and a tunnel's writes never find the flag set.
-        self.is_batched.load(Ordering::Relaxed) && self.is_batched.swap(false, Ordering::Relaxed)
+        self.is_batched.take()
     }
 
     /// Makes [`Self::poll_flushed`] wait until all earlier output has reached the socket.
     pub(crate) fn request_flush(&self, cx: &Context<'_>) {
-        self.is_pending.store(true, Ordering::Relaxed);
+        self.is_pending.set(true);
         cx.waker().wake_by_ref();
     }
 
     /// Ready once the output has reached the socket. The stream wakes the task then.
     pub(crate) fn poll_flushed(&self) -> Poll<()> {
-        if self.is_pending.load(Ordering::Relaxed) {
+        if self.is_pending.get() {
             Poll::Pending
         } else {
             Poll::Ready(())

@@ -1,5 +1,6 @@
 //! Reads through one buffer per core, so that mostly idle connections need no buffer of their own.
 
+use crate::runtime::direct_io::ReadIntoVec;
 use bytes::{Bytes, BytesMut};
 use std::cell::RefCell;
 use std::io;
@@ -23,10 +24,11 @@ const DIRECT_READ_BYTES_MIN: u64 = 8 * 1024;
 thread_local! {
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
     /// For reads of unknown size. One that fills most of it takes it, instead of a copy.
-    static SPARE_BUFFER: RefCell<BytesMut> = RefCell::default();
+    static SPARE_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Reads once and passes the bytes to `then`. The slice is empty at end of stream.
+#[inline]
 pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
     cx: &mut Context<'_>,
     reader: &mut R,
@@ -55,7 +57,7 @@ pub(crate) fn read_now(socket: BorrowedFd<'_>) -> io::Result<Bytes> {
 /// exceed it. `limit` caps the size of the read, and must lie between 1 and `READ_BYTES`. The proxy
 /// limits the memory that it buffers for each client. It sets `limit` once the client uses a
 /// quarter of that allowance.
-pub(crate) fn read_some<R: AsyncRead + Unpin>(
+pub(crate) fn read_some<R: ReadIntoVec>(
     cx: &mut Context<'_>,
     reader: &mut R,
     received: &mut Bytes,
@@ -95,13 +97,13 @@ pub(crate) fn read_some<R: AsyncRead + Unpin>(
     SPARE_BUFFER.with_borrow_mut(|spare| {
         spare.clear();
         spare.reserve(READ_BYTES);
-        let count = ready!(poll_read_buf(Pin::new(reader), cx, spare))?;
+        let count = ready!(reader.poll_append(cx, spare))?;
         *received = if !received.is_empty() {
             [received, &spare[..]].concat().into()
         } else if is_short(count, READ_BYTES) {
             Bytes::copy_from_slice(spare)
         } else {
-            std::mem::take(spare).freeze()
+            std::mem::take(spare).into()
         };
         Poll::Ready(Ok(count))
     })

@@ -10,9 +10,8 @@
 //! HTTP/1.1 has no GOAWAY, so an early close could lose a request. With TLS, browsers use it only
 //! for WebSockets.
 
-use super::client_io::ClientTimeouts;
+use super::client_timeouts::ClientTimeouts;
 use http::{HeaderMap, header};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use twinsite_model::spec::ProxySpec;
 use twinsite_model::{ClusterSpec, FloatingIpName};
@@ -38,7 +37,7 @@ pub(crate) fn floating_ips(spec: &ClusterSpec) -> Vec<FloatingIpName> {
 pub(super) fn note_client(timeouts: &ClientTimeouts, headers: &HeaderMap) {
     let agent = headers.get(header::USER_AGENT);
     let is_browser = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
-    timeouts.is_program.store(!is_browser, Ordering::Relaxed);
+    timeouts.is_program.set(!is_browser);
 }
 
 /// Waits until the connection has had no request for [`IDLE_MAX`]. The time before the first poll
@@ -50,7 +49,7 @@ pub(super) async fn unused(timeouts: &ClientTimeouts) {
         remaining = IDLE_MAX.saturating_sub(timeouts.time_without_request());
     }
 
-    if timeouts.is_program.load(Ordering::Relaxed) {
+    if timeouts.is_program.get() {
         std::future::pending::<()>().await;
     }
 }

@@ -177,10 +177,14 @@ impl TargetEncoder {
     }
 }
 
-/// Returns the value of a header line that begins with this name and colon.
+/// Returns the value of a header line that begins with this name and colon, in lower case.
+#[inline]
 fn value_of<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     let (start, value) = line.split_at_checked(name.len())?;
-    start.eq_ignore_ascii_case(name).then(|| value.trim_ascii())
+
+    // The colon's place rules most other names out, without a comparison.
+    let is_same = start.ends_with(b":") && start.eq_ignore_ascii_case(name);
+    is_same.then(|| value.trim_ascii())
 }
 
 #[cfg(test)]

@@ -1,26 +1,43 @@
 //! Header handling for forwarded messages (RFC 9110 section 7.6).
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use std::net::IpAddr;
 
-pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-pub(crate) const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-pub(crate) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+pub(crate) static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(crate) static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(crate) static FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 /// Requests the two headers below.
-pub(crate) const TRACE: HeaderName = HeaderName::from_static("x-twinsite-trace");
+pub(crate) const TRACE: &str = "x-twinsite-trace";
 /// The node that responded.
 pub(crate) const NODE: HeaderName = HeaderName::from_static("x-twinsite-node");
 /// The token of its lease.
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-twinsite-token");
 
-/// Whether the request asks for a WebSocket upgrade.
-pub(crate) fn wants_websocket(headers: &HeaderMap) -> bool {
-    let upgrades = headers
-        .get(header::UPGRADE)
-        .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
-    upgrades && lists(headers, &header::CONNECTION, "upgrade")
+/// What the lines of a `Connection` header say.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ConnectionOptions {
+    pub(crate) closes: bool,
+    pub(crate) keeps_alive: bool,
+    pub(crate) upgrades: bool,
+    /// Whether they may list further hop-by-hop headers, which [`named_in`] returns.
+    pub(crate) names_headers: bool,
+}
+
+impl ConnectionOptions {
+    pub(crate) fn add_line(&mut self, line: &HeaderValue) {
+        for option in line.as_bytes().split(|byte| *byte == b',') {
+            let is = |name: &[u8]| option.trim_ascii().eq_ignore_ascii_case(name);
+            if is(b"close") {
+                self.closes = true;
+            } else if is(b"keep-alive") {
+                self.keeps_alive = true;
+            } else if is(b"upgrade") {
+                self.upgrades = true;
+            } else {
+                self.names_headers = true;
+            }
+        }
+    }
 }
 
 /// Whether any line of the header lists this element.
@@ -100,30 +117,14 @@ pub(crate) fn named_in(connection: &HeaderValue) -> impl Iterator<Item = HeaderN
 
 /// Estimates the wire size of the headers. hyper limits only its buffer, which may fill twice.
 pub(crate) fn size(headers: &HeaderMap) -> usize {
-    // A colon, a space, and the end of the line.
     headers
         .iter()
-        .map(|(name, value)| name.as_str().len() + value.len() + 4)
+        .map(|(name, value)| line_size(name, value))
         .sum()
 }
 
-pub(crate) fn address(address: IpAddr) -> HeaderValue {
-    let text = match address {
-        // This avoids the formatting machinery of `to_string` for each connection.
-        IpAddr::V4(address) => {
-            let mut text = String::with_capacity("255.255.255.255.".len());
-            for octet in address.octets() {
-                text.push_str(itoa::Buffer::new().format(octet));
-                text.push('.');
-            }
-            text.pop();
-            text
-        }
-        IpAddr::V6(address) => address.to_string(),
-    };
-
-    // An address is always a valid header value.
-    HeaderValue::from_str(&text).unwrap_or(HeaderValue::from_static("unknown"))
+pub(crate) fn line_size(name: &HeaderName, value: &HeaderValue) -> usize {
+    name.as_str().len() + ": ".len() + value.len() + "\r\n".len()
 }
 
 /// Completes the headers of a response that switches to the first protocol in `Upgrade`.
@@ -190,19 +191,6 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_upgrade_needs_both_headers() {
-        assert!(wants_websocket(&headers(&[
-            ("upgrade", "WebSocket"),
-            ("connection", "keep-alive, Upgrade")
-        ])));
-        assert!(!wants_websocket(&headers(&[("upgrade", "websocket")])));
-        assert!(!wants_websocket(&headers(&[
-            ("upgrade", "h2c"),
-            ("connection", "upgrade")
-        ])));
-    }
-
-    #[test]
     fn an_upgrade_names_one_protocol() {
         let mut map = headers(&[("upgrade", "websocket"), ("upgrade", "h2c")]);
         confirm_upgrade(&mut map);
@@ -217,12 +205,5 @@ pub(crate) mod tests {
         let mut map = headers(&[("server", "a"), ("x-twinsite-token", "9.9")]);
         prepare_response(&mut map);
         assert_eq!(map, headers(&[("server", "a")]));
-    }
-
-    #[test]
-    fn an_address_is_written_as_usual() {
-        for text in ["0.0.0.0", "10.99.100.255", "192.0.2.1", "2001:db8::1"] {
-            assert_eq!(address(text.parse().unwrap()), text);
-        }
     }
 }

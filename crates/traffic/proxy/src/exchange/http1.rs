@@ -26,6 +26,7 @@ use crate::accept::read_ahead::read_some;
 use crate::balance::loss::StreamWatcher;
 use crate::route::table::UpstreamLoad;
 use crate::runtime::batching::write_in_batch;
+use crate::runtime::direct_io::Direct;
 use crate::runtime::timers::LazyTimer;
 use bytes::Bytes;
 use framing::{BodyItem, Framing};
@@ -35,12 +36,10 @@ use sending::RequestSender;
 use std::cell::{Ref, RefCell};
 use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 use twinsite_connector::Stream;
 
@@ -78,7 +77,11 @@ struct Link {
 }
 
 impl Link {
+    #[inline]
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), sending::SendError>> {
+        if self.sending.is_over() {
+            return Poll::Ready(Ok(()));
+        }
         self.sending.poll(cx, &mut self.stream)
     }
 }
@@ -142,11 +145,7 @@ impl Http1Connection {
     /// Whether the upstream has neither closed the connection nor sent unsolicited data. Makes a
     /// system call only if the socket is readable.
     pub(crate) fn is_open(&mut self) -> bool {
-        let mut byte = [0];
-        let mut cx = Context::from_waker(Waker::noop());
-        Pin::new(&mut self.link.borrow_mut().stream)
-            .poll_read(&mut cx, &mut ReadBuf::new(&mut byte))
-            .is_pending()
+        Direct(&mut self.link.borrow_mut().stream).is_silent()
     }
 
     /// Sends a request and waits for the head of its final response. [`Self::poll_frame`] then
@@ -161,7 +160,7 @@ impl Http1Connection {
     pub(crate) fn send_request<'a, F: Fn(&Context<'_>, Response<()>), G: Fn()>(
         &'a mut self,
         request: &RequestHead<'_>,
-        body: Option<RequestBody>,
+        body: Option<Box<RequestBody>>,
         HeadLimits {
             begun,
             overdue_after,
@@ -266,7 +265,7 @@ impl Http1Connection {
                 Err(UpstreamError::Body((&error).into()))
             }
             Poll::Ready(Err(sending::SendError::Unsent)) => {
-                let body_for_retry = link.sending.take_back().map(Box::new);
+                let body_for_retry = link.sending.take_back();
                 Err(UpstreamError::Unsent(body_for_retry))
             }
             // A write error after the first byte also gives `Ok`. The next read then finds an early
@@ -316,7 +315,7 @@ impl Http1Connection {
         let expected = self.framing.left();
         let count = ready!(read_some(
             cx,
-            &mut self.link.borrow_mut().stream,
+            &mut Direct(&mut self.link.borrow_mut().stream),
             &mut self.read,
             expected,
             self.read_limit
@@ -406,11 +405,9 @@ impl Http1Connection {
         !self.sender().is_over()
     }
 
-    /// Returns the stream of an upgraded connection, and the bytes already read from it. The new
-    /// protocol begins after the request body, so that is sent first. Returns `None` if it cannot
-    /// be sent.
-    pub(crate) async fn into_upgraded(mut self: Box<Self>) -> Option<(Stream, Bytes)> {
-        self.finish_sending().await;
+    /// Returns the stream of an upgraded connection, and the bytes already read from it. Returns
+    /// `None` unless the whole request was sent, because the new protocol begins after it.
+    pub(crate) fn into_upgraded(self) -> Option<(Stream, Bytes)> {
         let link = Rc::into_inner(self.link)?.into_inner();
         link.sending.is_done().then_some((link.stream, self.read))
     }

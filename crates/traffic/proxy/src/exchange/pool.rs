@@ -4,6 +4,7 @@
 
 use super::http1::Http1Connection;
 use super::http2::{Http2Connection, Http2Sender};
+use crate::runtime::batching::wait_for_ready_tasks;
 use crate::runtime::context::Context;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -198,6 +199,9 @@ impl Pool {
         timeout: Duration,
         head_bytes_max: u32,
     ) -> Result<Connection, ConnectError> {
+        // In a rush, the requests then connect back to back, and share a larger batch.
+        wait_for_ready_tasks().await;
+
         let (stream, version) = self
             .connector
             .connect_for(client, target, purpose, timeout)

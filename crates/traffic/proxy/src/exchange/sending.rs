@@ -10,7 +10,7 @@ use crate::balance::loss::StreamWatcher;
 use crate::respond::body::UpstreamBody;
 use crate::route::table::{Route, Upstream};
 use http::uri::{Authority, Parts, Scheme};
-use http::{Request, Response, Uri, Version, header};
+use http::{Request, Response, StatusCode, Uri, Version, header};
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
@@ -76,6 +76,14 @@ impl Exchange {
             on_overdue,
         );
         let response = response.await?;
+
+        // The new protocol of an upgrade begins after the request's body.
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS
+            && self.request.upgrade.is_some()
+            && connection.is_sending()
+        {
+            Box::pin(connection.finish_sending()).await;
+        }
 
         let pooled_max = self.table.limits.idle_per_upstream_max;
         let mut pool_return = self
@@ -190,7 +198,12 @@ impl Exchange {
     /// Builds the HTTP/2 request, with the host in `:authority` and no connection headers (RFC 9113
     /// sections 8.2.2 and 8.3.1).
     fn for_http2(&mut self) -> Request<RequestBody> {
-        let mut request = Request::new(self.request.body.take().unwrap_or_else(RequestBody::none));
+        let body = self
+            .request
+            .body
+            .take()
+            .map_or_else(RequestBody::none, |body| *body);
+        let mut request = Request::new(body);
         *request.method_mut() = self.request.method.clone();
         *request.version_mut() = Version::HTTP_2;
         let mut headers = self.request.headers.to_map();

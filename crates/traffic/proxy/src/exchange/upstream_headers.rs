@@ -3,9 +3,9 @@
 //! They are generated while being written and the originals stay unchanged, because a request may
 //! be retried on another upstream.
 
+use super::address_text::AddressText;
 use super::headers::{
-    self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP,
-    named_in_connection,
+    self, ConnectionOptions, FORWARDED_HOST, FORWARDED_PORT, named_in_connection,
 };
 use crate::route::client_address::Origin;
 use crate::route::edits::{Edits, Values};
@@ -13,6 +13,46 @@ use crate::route::match_input::scheme_name;
 use crate::tunnel::upgrade::UpgradeKind;
 use http::Version;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+
+/// Takes headers in their order.
+pub(crate) trait HeaderSink {
+    fn put(&mut self, name: &HeaderName, value: &HeaderValue);
+
+    /// Takes a header that is known to be valid.
+    fn put_own(&mut self, name: &'static str, value: &[u8]);
+}
+
+impl HeaderSink for HeaderMap {
+    fn put(&mut self, name: &HeaderName, value: &HeaderValue) {
+        self.append(name, value.clone());
+    }
+
+    fn put_own(&mut self, name: &'static str, value: &[u8]) {
+        if let Ok(value) = HeaderValue::from_bytes(value) {
+            self.append(HeaderName::from_static(name), value);
+        }
+    }
+}
+
+/// The lines of HTTP/1.1. The `http` types admit no line break, so nothing needs escaping.
+impl HeaderSink for Vec<u8> {
+    fn put(&mut self, name: &HeaderName, value: &HeaderValue) {
+        write_line(self, name.as_str(), value.as_bytes());
+    }
+
+    #[inline]
+    fn put_own(&mut self, name: &'static str, value: &[u8]) {
+        write_line(self, name, value);
+    }
+}
+
+#[inline]
+fn write_line(head: &mut Vec<u8>, name: &str, value: &[u8]) {
+    head.extend_from_slice(name.as_bytes());
+    head.extend_from_slice(b": ");
+    head.extend_from_slice(value);
+    head.extend_from_slice(b"\r\n");
+}
 
 /// The headers for an upstream request. The body length is excluded, because the sender of the body
 /// sets it.
@@ -28,11 +68,12 @@ pub(crate) enum UpstreamHeaders {
 pub(crate) struct ForwardedInfo {
     /// The client's scheme, the local port, and whether a trusted proxy sent the request.
     pub(crate) origin: Origin,
-    /// The client's address as a header value. Behind trusted proxies, the client has already been
+    /// The client's address. Behind trusted proxies, the client has already been
     /// identified, so `X-Forwarded-For` gets only this address.
-    pub(crate) address: HeaderValue,
+    pub(crate) address: AddressText,
     /// Replacement for `Host`, which HTTP/2 omits and an absolute request target overrides.
     pub(crate) host: Option<HeaderValue>,
+    pub(crate) connection: ConnectionOptions,
     /// The client's HTTP version.
     pub(crate) version: Version,
     /// The upgrade to request, if any.
@@ -102,34 +143,44 @@ impl UpstreamHeaders {
     /// Collects the headers into a map.
     pub(crate) fn to_map(&self) -> HeaderMap {
         let mut map = HeaderMap::new();
-        self.each(|name, value| {
-            map.append(name, value.clone());
-        });
+        self.write_to(&mut map);
         map
     }
 
-    /// Calls `emit` for each header in order.
-    pub(crate) fn each(&self, mut emit: impl FnMut(&HeaderName, &HeaderValue)) {
+    /// Whether a line of `Accept` begins with this media type.
+    pub(crate) fn accepts(&self, media_type: &str) -> bool {
+        let (Self::Original(headers, _) | Self::Edited(headers)) = self;
+        let mut lines = headers.get_all(header::ACCEPT).iter();
+        lines.any(|line| line.as_bytes().starts_with(media_type.as_bytes()))
+    }
+
+    pub(crate) fn write_to(&self, sink: &mut impl HeaderSink) {
         match self {
-            Self::Original(headers, forwarded) => forwarded.each(headers, &mut emit),
+            Self::Original(headers, forwarded) => forwarded.write_to(headers, sink),
             Self::Edited(headers) => {
                 let framing = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
                 headers
                     .iter()
                     .filter(|(name, _)| !framing.contains(name))
-                    .for_each(|(name, value)| emit(name, value));
+                    .for_each(|(name, value)| sink.put(name, value));
             }
         }
     }
 }
 
 impl ForwardedInfo {
-    /// Emits `Host`, then the client's end-to-end headers, then the headers of this hop.
-    fn each(&self, headers: &HeaderMap, emit: &mut impl FnMut(&HeaderName, &HeaderValue)) {
-        let hop_by_hop = named_in_connection(headers);
-        let host = self.host.as_ref().or_else(|| headers.get(header::HOST));
+    /// Writes `Host`, then the client's end-to-end headers, then the headers of this hop.
+    fn write_to(&self, headers: &HeaderMap, sink: &mut impl HeaderSink) {
+        let hop_by_hop = if self.connection.names_headers {
+            named_in_connection(headers)
+        } else {
+            Vec::new()
+        };
+        // Clients send `Host` first, so this search is shorter than a lookup.
+        let sent_host = || headers.iter().find(|(name, _)| **name == header::HOST);
+        let host = self.host.as_ref().or_else(|| Some(sent_host()?.1));
         if let Some(host) = host {
-            emit(&header::HOST, host);
+            sink.put(&header::HOST, host);
         }
 
         let mut forwarded_host = None;
@@ -146,95 +197,88 @@ impl ForwardedInfo {
             match source_of(name) {
                 // HTTP/2 may split the cookies over several lines, which are joined after the loop.
                 HeaderSource::Cookie if self.version == Version::HTTP_2 => cookies += 1,
-                HeaderSource::EndToEnd | HeaderSource::Cookie => emit(name, value),
+                HeaderSource::EndToEnd | HeaderSource::Cookie => sink.put(name, value),
                 HeaderSource::Te => {
                     takes_trailers |= headers::lists(headers, &header::TE, "trailers");
                 }
                 HeaderSource::ForwardedHost => forwarded_host = Some(value),
                 HeaderSource::ForwardedPort => forwarded_port = Some(value),
-                // `Host` was emitted above. The others are dropped, or get this node's values.
+                // `Host` was written above. The others are dropped, or get this node's values.
                 HeaderSource::Host | HeaderSource::Ours => {}
             }
         }
 
         if cookies > 0 {
-            emit(&header::COOKIE, &joined_cookies(headers));
+            sink.put(&header::COOKIE, &joined_cookies(headers));
         }
 
         if takes_trailers {
-            emit(&header::TE, &HeaderValue::from_static("trailers"));
+            sink.put_own("te", b"trailers");
             // A sender of `TE` must list it in `Connection` (RFC 9110 section 10.1.4). An upgrade
             // does so in its own `Connection` line below. For an HTTP/2 upstream, `Connection` is
             // removed later.
             if self.upgrade.is_none() {
-                emit(&header::CONNECTION, &HeaderValue::from_static("TE"));
+                sink.put_own("connection", b"TE");
             }
         }
 
         if let Some(kind) = self.upgrade {
-            emit(
-                &header::CONNECTION,
-                &HeaderValue::from_static(if takes_trailers {
-                    "upgrade, TE"
-                } else {
-                    "upgrade"
-                }),
-            );
+            let options = if takes_trailers {
+                "upgrade, TE"
+            } else {
+                "upgrade"
+            };
+            sink.put_own("connection", options.as_bytes());
 
             // `Opaque` is any other protocol than WebSocket that the route allows, so only the
             // client's header has its name.
             if kind == UpgradeKind::Opaque
                 && let Some(protocol) = headers.get(header::UPGRADE)
             {
-                emit(&header::UPGRADE, protocol);
+                sink.put(&header::UPGRADE, protocol);
             } else {
-                emit(&header::UPGRADE, &HeaderValue::from_static("websocket"));
+                sink.put_own("upgrade", b"websocket");
             }
         }
 
-        emit(&FORWARDED_FOR, &self.address);
-        emit(&REAL_IP, &self.address);
-        emit(
-            &FORWARDED_PROTO,
-            &HeaderValue::from_static(scheme_name(self.origin.scheme)),
-        );
+        sink.put_own("x-forwarded-for", self.address.as_bytes());
+        sink.put_own("x-real-ip", self.address.as_bytes());
+        let scheme = scheme_name(self.origin.scheme);
+        sink.put_own("x-forwarded-proto", scheme.as_bytes());
 
         // Any client can forge the forwarded host and port. So they are passed on only from one of
         // the `trusted_proxies`, and only if they are single and valid.
-        let is_trusted = |value: &HeaderValue, name: HeaderName| {
+        let is_trusted = |value: &HeaderValue, name: &HeaderName| {
             self.origin.is_trusted
                 && !value.is_empty()
                 && headers.get_all(name).iter().nth(1).is_none()
         };
-        let forwarded_host = forwarded_host.filter(|value| is_trusted(value, FORWARDED_HOST));
+        let forwarded_host = forwarded_host.filter(|value| is_trusted(value, &FORWARDED_HOST));
         if let Some(host) = forwarded_host.or(host) {
-            emit(&FORWARDED_HOST, host);
+            sink.put_own("x-forwarded-host", host.as_bytes());
         }
 
         let is_port =
             |value: &HeaderValue| value.to_str().is_ok_and(|port| port.parse::<u16>().is_ok());
         let forwarded_port =
-            forwarded_port.filter(|value| is_trusted(value, FORWARDED_PORT) && is_port(value));
+            forwarded_port.filter(|value| is_trusted(value, &FORWARDED_PORT) && is_port(value));
         match forwarded_port {
-            Some(port) => emit(&FORWARDED_PORT, port),
-            None => emit(&FORWARDED_PORT, &self.port()),
+            Some(port) => sink.put(&FORWARDED_PORT, port),
+            None => {
+                let mut digits = itoa::Buffer::new();
+                sink.put_own(
+                    "x-forwarded-port",
+                    digits.format(self.origin.port).as_bytes(),
+                );
+            }
         }
 
         let via = if self.version == Version::HTTP_2 {
-            "2.0 twinsite"
+            b"2.0 twinsite"
         } else {
-            "1.1 twinsite"
+            b"1.1 twinsite"
         };
-        emit(&header::VIA, &HeaderValue::from_static(via));
-    }
-
-    /// Returns the local port of the client's connection as a header value.
-    fn port(&self) -> HeaderValue {
-        match self.origin.port {
-            80 => HeaderValue::from_static("80"),
-            443 => HeaderValue::from_static("443"),
-            other => HeaderValue::from(other),
-        }
+        sink.put_own("via", via);
     }
 }
 
@@ -253,6 +297,7 @@ fn joined_cookies(headers: &HeaderMap) -> HeaderValue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::route::header_summary::HeaderSummary;
     use twinsite_model::spec::Scheme;
 
     fn forwarded_info(is_trusted: bool, version: Version) -> ForwardedInfo {
@@ -271,7 +316,8 @@ mod tests {
 
         ForwardedInfo {
             origin,
-            address: headers::address(client),
+            address: AddressText::of(client),
+            connection: ConnectionOptions::default(),
             host: None,
             version,
             upgrade: None,
@@ -279,7 +325,12 @@ mod tests {
     }
 
     fn passed(pairs: &[(&'static str, &'static str)], forwarded: ForwardedInfo) -> HeaderMap {
-        UpstreamHeaders::new(headers::tests::headers(pairs), forwarded, None).to_map()
+        let sent = headers::tests::headers(pairs);
+        let forwarded = ForwardedInfo {
+            connection: HeaderSummary::of(&sent).connection,
+            ..forwarded
+        };
+        UpstreamHeaders::new(sent, forwarded, None).to_map()
     }
 
     fn all<'a>(map: &'a HeaderMap, name: &str) -> Vec<&'a str> {

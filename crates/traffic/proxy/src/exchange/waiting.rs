@@ -5,7 +5,6 @@ use super::{Exchange, UpstreamRequest};
 use crate::balance::room_name::parameter;
 use crate::observe::outcomes::{ABANDONED_AFTER, Outcome};
 use crate::route::table::{Route, Upstream, stretched};
-use http::header;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -80,11 +79,7 @@ impl UpstreamRequest {
     /// streams, and common parameters.
     fn is_long_poll(&self) -> bool {
         let has = |name| parameter(self.target.query().unwrap_or_default(), name).is_some();
-        let mut wants_events = false;
-        self.headers.each(|name, value| {
-            wants_events |=
-                name == header::ACCEPT && value.as_bytes().starts_with(b"text/event-stream");
-        });
+        let wants_events = self.headers.accepts("text/event-stream");
         let is_socket_io = has("EIO") && has("sid") && !self.has_body && self.upgrade.is_none();
         is_socket_io || wants_events || ["timeout", "wait", "watch"].into_iter().any(has)
     }

@@ -51,10 +51,10 @@ pub(crate) struct BlockingTask {
 }
 
 impl BlockingTask {
-    pub(crate) async fn answer(mut self: Box<Self>) -> Response<ResponseBody> {
+    pub(crate) async fn answer(mut self: Box<Self>) -> Response<Box<ResponseBody>> {
         loop {
             match self.advance().await {
-                Dispatch::Response(response) => return *response,
+                Dispatch::Response(response) => return response,
                 Dispatch::Upstream(exchange) => {
                     let span = exchange.span();
                     return Box::pin(exchange.answer().instrument(span)).await;
@@ -123,7 +123,7 @@ impl BlockingTask {
                 }
             }
         };
-        Dispatch::Response(Box::new(finish.finish(&table, response)))
+        Dispatch::Response(finish.finish(&table, response))
     }
 }
 
@@ -131,7 +131,11 @@ async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>)
     tokio::time::timeout(timeout, work).await?
 }
 
-fn body(file: Option<FileBody>, idle_timeout: Duration, guards: ResponseGuards) -> ResponseBody {
+fn body(
+    file: Option<FileBody>,
+    idle_timeout: Duration,
+    guards: ResponseGuards,
+) -> Box<ResponseBody> {
     match file {
         Some(file) => {
             ResponseBody::upstream(UpstreamBody::File(Box::new(file)), idle_timeout, guards)

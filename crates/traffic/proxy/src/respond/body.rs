@@ -7,6 +7,7 @@
 use super::compress::Encoder;
 use super::files::FileBody;
 use crate::accept::client_body::BodyError;
+use crate::accept::client_timeouts::ClientTimeouts;
 use crate::accept::fair_share::WorkGuard;
 use crate::accept::group::CountGuard;
 use crate::accept::http2::StreamState;
@@ -31,7 +32,6 @@ use std::fmt::Display;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -90,7 +90,7 @@ pub(crate) struct ResponseGuards {
     /// Reader of the body, if it opens a Socket.IO session that must be remembered.
     pub(crate) sid: Option<Box<SidRecorder>>,
     /// State of the client's connection.
-    pub(crate) timeouts: Arc<crate::accept::client_io::ClientTimeouts>,
+    pub(crate) timeouts: Rc<ClientTimeouts>,
     /// With HTTP/2, the stall timeout of this stream. With HTTP/1 it is `None`, and a blocked write
     /// starts the connection's stall timeout.
     pub(crate) stream: Option<Rc<StreamState>>,
@@ -110,10 +110,7 @@ impl ResponseGuards {
     fn poll_read_limit(&self, cx: &Context<'_>) -> Poll<Option<usize>> {
         let timeouts = &self.timeouts;
         let limit = self.timeouts.memory.read_limit();
-        if limit.is_some()
-            && self.stream.is_none()
-            && timeouts.unflushed.load(Ordering::Relaxed) > 0
-        {
+        if limit.is_some() && self.stream.is_none() && timeouts.unflushed.get() > 0 {
             ready!(timeouts.outbox.poll_flushed());
             timeouts.outbox.request_flush(cx);
             return Poll::Pending;
@@ -191,6 +188,7 @@ impl Drop for ResponseGuards {
     }
 }
 
+/// It is always boxed, because a response moves many times on its way to the client.
 pub(crate) struct ResponseBody {
     source: Source,
     encoding: Option<Box<Encoding>>,
@@ -310,11 +308,27 @@ impl UpstreamBody {
 }
 
 impl ResponseBody {
-    pub(crate) fn own(bytes: Bytes, guards: ResponseGuards) -> Self {
-        Self {
+    pub(crate) fn own(bytes: Bytes, guards: ResponseGuards) -> Box<Self> {
+        Box::new(Self {
             source: Source::Own(Full::new(bytes)),
             encoding: None,
             guards,
+        })
+    }
+
+    /// Whether the whole body is known to be in this node's memory.
+    pub(crate) fn has_arrived(&self) -> bool {
+        match &self.source {
+            Source::Own(_) => true,
+            Source::Upstream {
+                from: UpstreamBody::Http1(held),
+                ..
+            } => held.as_ref().is_none_or(|(connection, _)| {
+                connection
+                    .left()
+                    .is_some_and(|left| left <= connection.buffered() as u64)
+            }),
+            _ => false,
         }
     }
 
@@ -331,12 +345,12 @@ impl ResponseBody {
         mut from: UpstreamBody,
         idle_timeout: Duration,
         guards: ResponseGuards,
-    ) -> Self {
+    ) -> Box<Self> {
         from.give_back_at_end();
         let idle_timeout = IdleTimeout::new(idle_timeout);
         let mut backlog = None;
         from.charge_backlog(&mut backlog, &guards);
-        Self {
+        Box::new(Self {
             source: Source::Upstream {
                 from,
                 idle_timeout,
@@ -346,7 +360,7 @@ impl ResponseBody {
             },
             encoding: None,
             guards,
-        }
+        })
     }
 
     /// Lets the body be quiet for as long as its upstream lives.
@@ -381,7 +395,7 @@ impl ResponseBody {
     }
 
     /// Compresses this body with `encoder`.
-    pub(crate) fn with_encoder(mut self, encoder: Encoder) -> Self {
+    pub(crate) fn with_encoder(mut self: Box<Self>, encoder: Encoder) -> Box<Self> {
         let charge = self
             .guards
             .timeouts
@@ -567,10 +581,11 @@ impl Body for ResponseBody {
             } else {
                 // With HTTP/1.1, these bytes wait in hyper's buffer. The next flush resets the
                 // count, which `poll_read_limit` uses to pause a client that holds much memory.
+                let length = frame.data_ref().map_or(0, Bytes::len);
                 this.guards
                     .timeouts
                     .unflushed
-                    .fetch_add(frame.data_ref().map_or(0, Bytes::len), Ordering::Relaxed);
+                    .update(|bytes| bytes + length);
             }
         }
 

@@ -49,7 +49,7 @@ pub(crate) async fn respond(
     route: &Route,
     error: Response<Bytes>,
     guards: ResponseGuards,
-) -> Response<ResponseBody> {
+) -> Response<Box<ResponseBody>> {
     let (mut head, text) = error.into_parts();
     let status = head.status;
     let Some(page) = route

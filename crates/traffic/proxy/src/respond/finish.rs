@@ -8,13 +8,12 @@ use super::caching;
 use super::compress::EncodingPreference;
 use super::direct_response::RequestError;
 use super::error_page::StandsForError;
-use crate::accept::client_body::ClientBody;
 use crate::exchange::headers;
 use crate::observe::outcomes::{Outcome, OutcomeKey};
 use crate::route::edits::Values;
 use crate::route::table::{DirectResponse, Route, RoutingTable};
 use crate::runtime::context::{Context, Core};
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, Version, header};
 use http_body::Body;
 use std::rc::Rc;
 
@@ -23,7 +22,7 @@ pub(crate) fn error_response(
     problem: &RequestError,
     context: &Context,
     mut guards: ResponseGuards,
-) -> Response<ResponseBody> {
+) -> Response<Box<ResponseBody>> {
     problem.record(context.client.ip());
     guards.log_error(problem);
     problem
@@ -49,26 +48,14 @@ pub(crate) struct ResponseFinalizer {
 }
 
 impl ResponseFinalizer {
-    pub(crate) fn new(
-        core: &Rc<Core>,
-        context: &Rc<Context>,
-        table: &RoutingTable,
-        request: &Request<ClientBody>,
-    ) -> Self {
-        let is_traced = table.limits.trace_headers
-            && request
-                .headers()
-                .get(headers::TRACE)
-                .is_some_and(|value| value == "1");
-
-        let version = request.version();
+    pub(crate) fn new(core: &Rc<Core>, context: &Rc<Context>, version: Version) -> Self {
         let core = Rc::clone(core);
         let context = Rc::clone(context);
         Self {
             core,
             context,
             version,
-            is_traced,
+            is_traced: false,
             sets_affinity: false,
             edits: None,
             encoding_preference: None,
@@ -89,12 +76,11 @@ impl ResponseFinalizer {
     pub(crate) fn finish(
         self,
         table: &RoutingTable,
-        mut response: Response<ResponseBody>,
-    ) -> Response<ResponseBody> {
+        mut response: Response<Box<ResponseBody>>,
+    ) -> Response<Box<ResponseBody>> {
         let status = response.status();
         response.body_mut().set_status(status);
-        let kind = response.headers().get(header::CONTENT_TYPE);
-        if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")) {
+        if !response.body().has_arrived() && is_event_stream(response.headers()) {
             // An event stream may never end, so a drain does not wait for it.
             response.body_mut().mark_event_stream();
         }
@@ -162,6 +148,11 @@ impl ResponseFinalizer {
     }
 }
 
+fn is_event_stream(headers: &HeaderMap) -> bool {
+    let kind = headers.get(header::CONTENT_TYPE);
+    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
+}
+
 #[inline]
 fn edit(route: Option<(&Route, Values)>, headers: &mut HeaderMap) {
     if let Some((route, values)) = route
@@ -174,7 +165,7 @@ fn edit(route: Option<(&Route, Values)>, headers: &mut HeaderMap) {
 /// Applies a route's edits to an error. Only its author may give it a lifetime: an upstream, or a
 /// route that responds with this status.
 #[cold]
-fn edit_error(route: Option<(&Route, Values)>, response: &mut Response<ResponseBody>) {
+fn edit_error(route: Option<(&Route, Values)>, response: &mut Response<Box<ResponseBody>>) {
     let direct = route
         .as_ref()
         .and_then(|(it, _)| it.direct_response.as_ref());
@@ -193,9 +184,9 @@ fn edit_error(route: Option<(&Route, Values)>, response: &mut Response<ResponseB
 }
 
 fn compressed(
-    response: Response<ResponseBody>,
+    response: Response<Box<ResponseBody>>,
     preference: EncodingPreference,
-) -> Response<ResponseBody> {
+) -> Response<Box<ResponseBody>> {
     let (mut head, body) = response.into_parts();
     let body = match preference.apply(&mut head, body.size_hint().exact()) {
         Ok(Some(encoder)) => body.with_encoder(encoder),
@@ -215,7 +206,7 @@ fn set_connection_header(
     context: &Context,
     version: Version,
     is_upgrade: bool,
-    response: &mut Response<ResponseBody>,
+    response: &mut Response<Box<ResponseBody>>,
 ) {
     if version == Version::HTTP_2 {
         // HTTP/2 signals closing at the connection level.

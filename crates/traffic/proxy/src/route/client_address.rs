@@ -52,7 +52,7 @@ impl Origin {
 
 /// Returns the scheme in `X-Forwarded-Proto`, if the header is single and valid.
 fn forwarded_scheme(headers: &HeaderMap) -> Option<Scheme> {
-    let mut values = headers.get_all(FORWARDED_PROTO).iter();
+    let mut values = headers.get_all(&FORWARDED_PROTO).iter();
     let first = values.next().map(HeaderValue::as_bytes)?;
     if values.next().is_some() {
         return None;
@@ -75,7 +75,7 @@ fn client(connection: IpAddr, headers: &HeaderMap, trusted: &[Cidr]) -> IpAddr {
     let is_trusted = |address: IpAddr| trusted.iter().any(|prefix| prefix.contains(address));
 
     // Several lines are one list (RFC 9110 section 5.3).
-    let lines = headers.get_all(FORWARDED_FOR).iter();
+    let lines = headers.get_all(&FORWARDED_FOR).iter();
     let words = lines
         .rev()
         .flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
@@ -114,7 +114,7 @@ mod tests {
     fn found(connection: &str, lines: &[&str], trusted: &[&str]) -> String {
         let mut headers = HeaderMap::new();
         for line in lines {
-            headers.append(FORWARDED_FOR, HeaderValue::from_str(line).unwrap());
+            headers.append(&FORWARDED_FOR, HeaderValue::from_str(line).unwrap());
         }
 
         let trusted: Vec<Cidr> = trusted
@@ -226,7 +226,7 @@ mod tests {
         let scheme = |connection: &str, values: &[&str]| {
             let mut headers = HeaderMap::new();
             for one in values {
-                headers.append(FORWARDED_PROTO, HeaderValue::from_str(one).unwrap());
+                headers.append(&FORWARDED_PROTO, HeaderValue::from_str(one).unwrap());
             }
 
             Origin::of(
@@ -274,7 +274,7 @@ mod tests {
             let Ok(value) = HeaderValue::from_bytes(&line) else {
                 return Ok(());
             };
-            let headers = HeaderMap::from_iter([(FORWARDED_FOR, value)]);
+            let headers = HeaderMap::from_iter([(FORWARDED_FOR.clone(), value)]);
             let trusted: Vec<Cidr> = TRUSTED
                 .iter()
                 .map(|prefix| prefix.parse().unwrap())

@@ -4,6 +4,7 @@
 use super::basic_auth::{BasicAuth, Login};
 use super::client_address::Origin;
 use super::edits::{Edits, Values};
+use super::header_summary::HeaderSummary;
 use super::host::Host;
 use super::match_input::{MatchInput, PathSpellings, RequestMemo};
 use super::misdirected::is_misdirected;
@@ -18,10 +19,11 @@ use crate::accept::group::CounterKind;
 use crate::accept::http2::current_stream;
 use crate::balance::sticky::Affinity;
 use crate::closing::Work;
+use crate::exchange::address_text::AddressText;
+use crate::exchange::login;
 use crate::exchange::upload::RequestBody;
 use crate::exchange::upstream_headers::{ForwardedInfo, UpstreamHeaders};
 use crate::exchange::{Exchange, UpstreamRequest};
-use crate::exchange::{headers, login};
 use crate::observe::access_log::Record;
 use crate::observe::outcomes::{OutcomeKey, OutcomeScope};
 use crate::respond::blocking_task::{BlockingTask, BlockingWork};
@@ -50,7 +52,7 @@ pub(crate) struct LeaseExpired;
 /// The result of the synchronous part of a request: a response, an exchange to run, or blocking
 /// work.
 pub(crate) enum Dispatch {
-    Response(Box<Response<ResponseBody>>),
+    Response(Response<Box<ResponseBody>>),
     Upstream(Box<Exchange>),
     Blocking(Box<BlockingTask>),
 }
@@ -61,7 +63,7 @@ pub(crate) fn answer(
     core: &Rc<Core>,
     context: &Rc<Context>,
     request: Request<ClientBody>,
-) -> impl Future<Output = Result<Response<ResponseBody>, LeaseExpired>> + use<> {
+) -> impl Future<Output = Result<Response<Box<ResponseBody>>, LeaseExpired>> + use<> {
     let begun = if context.group.holds() {
         Ok(begin(core, context, request))
     } else {
@@ -70,7 +72,7 @@ pub(crate) fn answer(
 
     async move {
         match begun? {
-            Dispatch::Response(response) => Ok(*response),
+            Dispatch::Response(response) => Ok(response),
             Dispatch::Upstream(exchange) => {
                 let span = exchange.span();
                 Ok(exchange.answer().instrument(span).await)
@@ -83,7 +85,7 @@ pub(crate) fn answer(
 /// Counts a new request as running, and routes it.
 fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -> Dispatch {
     let began = Instant::now();
-    context.timeouts.busy(began);
+    context.timeouts.busy();
     let table = core.table();
 
     let guards = ResponseGuards {
@@ -92,12 +94,12 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
         request: Some(context.group.count(CounterKind::Request)),
         upstream: None,
         sid: None,
-        timeouts: Arc::clone(&context.timeouts),
+        timeouts: Rc::clone(&context.timeouts),
         stream: current_stream()
             .inspect(|stream| stream.set_stall_timeout(table.limits.keep_alive_timeout.0)),
     };
 
-    let finish = ResponseFinalizer::new(core, context, &table, &request);
+    let finish = ResponseFinalizer::new(core, context, request.version());
     dispatch(
         request,
         RequestMemo::default(),
@@ -121,6 +123,9 @@ pub(crate) fn dispatch(
     mut guards: ResponseGuards,
     mut finish: ResponseFinalizer,
 ) -> Dispatch {
+    let summary = HeaderSummary::of(request.headers());
+    finish.is_traced = summary.wants_trace && table.limits.trace_headers;
+
     // The router fills in the parts of the finalizer that depend on the route.
     let ResponseFinalizer {
         core,
@@ -151,6 +156,7 @@ pub(crate) fn dispatch(
             core,
             context,
             table: &table,
+            summary,
             began,
             guards: &mut guards,
             edits,
@@ -188,7 +194,7 @@ pub(crate) fn dispatch(
         }
         Err(problem) => error_response(&problem, &finish.context, guards),
     };
-    Dispatch::Response(Box::new(finish.finish(&table, response)))
+    Dispatch::Response(finish.finish(&table, response))
 }
 
 /// The result of routing a request.
@@ -245,6 +251,7 @@ struct Router<'a> {
     core: &'a Core,
     context: &'a Context,
     table: &'a RoutingTable,
+    summary: HeaderSummary,
     began: Instant,
     guards: &'a mut ResponseGuards,
     /// The fields of the [`ResponseFinalizer`] that depend on the route.
@@ -255,7 +262,8 @@ struct Router<'a> {
 
 /// The results of routing that a request to an upstream needs.
 struct Prepared<'a> {
-    host: Host,
+    /// The replacement for the `Host` header, if it needs one.
+    host: Option<HeaderValue>,
     origin: Origin,
     rewritten: Option<http::Uri>,
     edits: Option<(&'a Edits, Values)>,
@@ -277,8 +285,11 @@ impl Router<'_> {
         mut request: Request<ClientBody>,
         memo: RequestMemo,
     ) -> Result<RoutingResult, RequestError> {
+        request_checks::complete_path(&mut request);
+
         // A failed check is reported further down, because its log entry needs the origin.
-        let checked_host = request_checks::check(&mut request, self.table.limits.head_bytes_max);
+        let checked_host =
+            request_checks::check(&request, self.summary, self.table.limits.head_bytes_max);
         let peer_ip = self.context.client.ip();
         let trusted = &self.table.limits.trusted_proxies;
         let Context { port, scheme, .. } = *self.context;
@@ -374,7 +385,7 @@ impl Router<'_> {
         let edits = edits.map(|edits| (edits, edits.values(&input)));
         let choice = UpstreamChoice::of(route, &input);
         let prepared = Prepared {
-            host,
+            host: host.header_override(),
             origin,
             rewritten,
             edits,
@@ -479,7 +490,7 @@ impl Router<'_> {
     #[inline]
     fn upstream_request(
         &mut self,
-        mut request: Request<ClientBody>,
+        request: Request<ClientBody>,
         route: &Route,
         prepared: Prepared<'_>,
     ) -> UpstreamRequest {
@@ -504,33 +515,35 @@ impl Router<'_> {
             .sticky
             .map(|mode| Box::new(Affinity::of(mode, cluster, origin.scheme, uri, headers)));
 
-        // `client_upgrade` yields the client's connection after a 101 response, for the tunnel.
-        let upgrade = UpgradeKind::of(&request, &route.upgrades);
-        let client_upgrade = upgrade.map(|_| hyper::upgrade::on(&mut request));
+        let upgrade = UpgradeKind::of(&request, self.summary, &route.upgrades);
+
         let (head, body) = request.into_parts();
         let forwarded = ForwardedInfo {
             origin,
-            address: address.clone(),
-            host: host.header_override(),
+            address,
+            host,
+            connection: self.summary.connection,
             version: head.version,
             upgrade,
         };
 
-        let body = (!body.is_end_stream())
-            .then(|| RequestBody::new(body, body_bytes_max, route.body_idle_timeout));
+        let body = (!body.is_end_stream()).then(|| {
+            Box::new(RequestBody::new(
+                body,
+                body_bytes_max,
+                route.body_idle_timeout,
+            ))
+        });
 
         // The statistics read the upload's size when the request ends.
         if let Some(accounting) = &mut self.guards.accounting {
-            accounting.upload = body.as_ref().map(RequestBody::upload);
+            accounting.upload = body.as_deref().map(RequestBody::upload);
         }
 
-        let target = rewritten
-            .as_ref()
-            .unwrap_or(&head.uri)
-            .path_and_query()
-            .cloned();
+        let target = rewritten.unwrap_or(head.uri).into_parts().path_and_query;
         let target = target.unwrap_or_else(|| PathAndQuery::from_static("/"));
-        let has_login = login::is_in(&head.headers);
+
+        let has_login = self.summary.has_authorization && login::is_in(&head.headers);
         let headers = UpstreamHeaders::new(head.headers, forwarded, edits);
         // `body` also becomes `None` while it is being sent, so this needs a field of its own.
         let has_body = body.is_some();
@@ -541,7 +554,6 @@ impl Router<'_> {
             body,
             has_body,
             has_login,
-            client_upgrade,
             upgrade,
             room,
             affinity,
@@ -659,13 +671,13 @@ impl Router<'_> {
         }
     }
 
-    fn client_address(&self, origin: Origin) -> HeaderValue {
+    fn client_address(&self, origin: Origin) -> AddressText {
         // The client is usually the connection's peer, whose address is already formatted.
         let is_connection = origin.client == self.context.client.ip().to_canonical();
         if is_connection {
-            self.context.address.clone()
+            self.context.address
         } else {
-            headers::address(origin.client)
+            AddressText::of(origin.client)
         }
     }
 }

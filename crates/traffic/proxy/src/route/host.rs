@@ -4,12 +4,13 @@
 use http::header::{self, HeaderValue};
 use http::uri::Authority;
 use http::{Request, Version};
+use std::borrow::Cow;
 
 /// A request's host.
-pub(crate) struct Host {
-    /// `None` if the host is empty or absent.
-    authority: Option<Authority>,
-    /// Length of the name at the start of `authority`, which has no user info.
+pub(crate) struct Host<'a> {
+    /// A valid authority without user info. It is empty if the request names no host.
+    authority: Cow<'a, str>,
+    /// Length of the name at the start of `authority`.
     name_length: usize,
     header: HostHeader,
 }
@@ -23,9 +24,10 @@ enum HostHeader {
     Replace,
 }
 
-impl Host {
-    fn new(authority: Option<Authority>, header: HostHeader) -> Self {
-        let text = authority.as_ref().map_or("", Authority::as_str).as_bytes();
+impl<'a> Host<'a> {
+    fn new(authority: impl Into<Cow<'a, str>>, header: HostHeader) -> Self {
+        let authority = authority.into();
+        let text = authority.as_bytes();
         // The address of IPv6 stands in brackets, and has colons itself.
         let end = |wanted: u8| text.iter().position(|byte| *byte == wanted);
         let name_length = if text.starts_with(b"[") {
@@ -42,7 +44,7 @@ impl Host {
 
     /// Returns the host of a request without final dots, because `example.org.` names the same host
     /// as `example.org`.
-    pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
+    pub(crate) fn of<B>(request: &'a Request<B>) -> Option<Self> {
         let host = Self::as_sent(request)?;
         let name = host.name();
         if !name.ends_with('.') {
@@ -53,10 +55,7 @@ impl Host {
             host.with_port().strip_prefix(name)?,
         ]
         .concat();
-        Some(Self::new(
-            Some(Authority::try_from(plain).ok()?),
-            HostHeader::Replace,
-        ))
+        is_authority(&plain).then(|| Self::new(plain, HostHeader::Replace))
     }
 
     /// Takes the host from `:authority` or an absolute target, or else from the single `Host`
@@ -64,7 +63,7 @@ impl Host {
     ///
     /// Returns `None` if the host is invalid or ambiguous, or a required header is missing. The
     /// router then rejects the request.
-    fn as_sent<B>(request: &Request<B>) -> Option<Self> {
+    fn as_sent<B>(request: &'a Request<B>) -> Option<Self> {
         let mut headers = request.headers().get_all(header::HOST).iter();
         let host_header = headers.next();
         let second = headers.next();
@@ -87,12 +86,12 @@ impl Host {
         // An absolute target overrides the header.
         if let Some(authority) = request.uri().authority() {
             let authority = match authority.as_str().rsplit_once('@') {
-                None => authority.clone(),
+                None => authority.as_str(),
                 // The part after the user info must be a valid host. In `[user@2001:db8::1]` it is
                 // not.
-                Some((_user_info, host)) => Authority::try_from(host).ok()?,
+                Some((_user_info, host)) => is_authority(host).then_some(host)?,
             };
-            return Some(Self::new(Some(authority), HostHeader::Replace));
+            return Some(Self::new(authority, HostHeader::Replace));
         }
 
         // An empty header is valid, and so is none in HTTP/1.0. The host name is then empty.
@@ -102,24 +101,33 @@ impl Host {
             } else {
                 HostHeader::Replace
             };
-            return Some(Self::new(None, header));
+            return Some(Self::new("", header));
         };
 
-        let authority = Authority::try_from(host_header.as_bytes()).ok()?;
-        // User info is not allowed here, and other parsers might read it differently.
-        (!authority.as_str().contains('@')).then_some(Self::new(Some(authority), HostHeader::Keep))
+        let authority = host_header.to_str().ok()?;
+        if let Some(name_length) = plain_name_length(authority) {
+            return Some(Self {
+                authority: authority.into(),
+                name_length,
+                header: HostHeader::Keep,
+            });
+        }
+        is_authority(authority).then(|| Self::new(authority, HostHeader::Keep))
     }
 
     /// Takes the host from HTTP/2's `:authority`, which a `Host` header must not contradict (RFC
     /// 9113 section 8.3.1).
-    fn of_pseudo_header(authority: &Authority, host_header: Option<&HeaderValue>) -> Option<Self> {
+    fn of_pseudo_header(
+        authority: &'a Authority,
+        host_header: Option<&HeaderValue>,
+    ) -> Option<Self> {
         let agree = host_header.is_none_or(|host_header| {
             host_header
                 .as_bytes()
                 .eq_ignore_ascii_case(authority.as_str().as_bytes())
         });
         (agree && !authority.as_str().contains('@'))
-            .then(|| Self::new(Some(authority.clone()), HostHeader::Replace))
+            .then(|| Self::new(authority.as_str(), HostHeader::Replace))
     }
 
     /// Returns the host name without the port.
@@ -129,7 +137,7 @@ impl Host {
 
     /// Returns the host with its port, if the request has one.
     pub(crate) fn with_port(&self) -> &str {
-        self.authority.as_ref().map_or("", Authority::as_str)
+        &self.authority
     }
 
     /// Returns the value to set as `Host`, unless the header already has it.
@@ -139,6 +147,25 @@ impl Host {
             || HeaderValue::from_str(self.with_port()).unwrap_or(HeaderValue::from_static(""));
         (self.header == HostHeader::Replace).then(to_value)
     }
+}
+
+/// Whether a text is a host with an optional port. User info is not allowed, because other parsers
+/// might read it differently.
+fn is_authority(text: &str) -> bool {
+    !text.contains('@') && Authority::try_from(text).is_ok()
+}
+
+/// Returns the length of the name in a usual authority, without the copy that the full parser makes.
+fn plain_name_length(text: &str) -> Option<usize> {
+    let is_of_name = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-');
+    let name_length = text.bytes().take_while(is_of_name).count();
+
+    let has_plain_port = match &text.as_bytes()[name_length..] {
+        [] => true,
+        [b':', port @ ..] => port.iter().all(u8::is_ascii_digit),
+        _ => false,
+    };
+    (name_length > 0 && has_plain_port).then_some(name_length)
 }
 
 #[cfg(test)]
@@ -152,8 +179,9 @@ mod tests {
             request = request.header(header::HOST, *line);
         }
 
-        let mut request = request.body(()).unwrap();
-        let host = Host::of(&request)?;
+        let sent = request.body(()).unwrap();
+        let host = Host::of(&sent)?;
+        let mut request = sent.clone();
         if let Some(unsaid) = host.header_override() {
             request.headers_mut().insert(header::HOST, unsaid);
         }
@@ -220,6 +248,14 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
+        #[test]
+        fn a_plain_authority_is_valid(text in "[a-z0-9.:@_-]{0,9}(:[0-9]{0,7})?") {
+            if let Some(length) = plain_name_length(&text) {
+                proptest::prop_assert!(is_authority(&text));
+                proptest::prop_assert_eq!(length, Host::new(&*text, HostHeader::Keep).name_length);
+            }
+        }
+
         /// For any input, the route and the upstream see the same host, and it cannot be parsed as
         /// a different one.
         #[test]
@@ -247,7 +283,8 @@ mod tests {
                     .headers_mut()
                     .extend(line.map(|line| (header::HOST, line)));
                 *request.uri_mut() = target;
-                let Some(host) = Host::of(&request) else {
+                let sent = request.clone();
+                let Some(host) = Host::of(&sent) else {
                     continue;
                 };
                 if let Some(unsaid) = host.header_override() {

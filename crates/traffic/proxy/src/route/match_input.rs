@@ -25,7 +25,7 @@ const REPLACED_BYTES_MAX: usize = 8 * 1024;
 
 /// A request before any header edits.
 pub(crate) struct MatchInput<'a> {
-    pub(crate) host: &'a Host,
+    pub(crate) host: &'a Host<'a>,
     pub(crate) method: &'a Method,
     /// The target after the rewrites so far.
     pub(crate) uri: &'a Uri,
@@ -53,7 +53,7 @@ pub(crate) struct RequestMemo {
     pub(crate) has_invalid_target: Cell<bool>,
     pub(crate) searched_bytes: Cell<usize>,
     /// The lines of some headers in lower case.
-    folded_headers: RefCell<BTreeMap<String, Arc<[String]>>>,
+    folded_headers: OnceCell<RefCell<BTreeMap<String, Arc<[String]>>>>,
     /// Whether the request's password was checked, and is wrong.
     pub(crate) has_wrong_password: bool,
 }
@@ -159,7 +159,11 @@ impl MatchInput<'_> {
 
     /// Returns the lines of a header in lower case. They are converted once for all routes.
     pub(crate) fn folded_header(&self, name: &str) -> Arc<[String]> {
-        let mut known = self.memo.folded_headers.borrow_mut();
+        let mut known = self
+            .memo
+            .folded_headers
+            .get_or_init(RefCell::default)
+            .borrow_mut();
         if let Some(lines) = known.get(name) {
             return Arc::clone(lines);
         }

@@ -7,6 +7,7 @@
 //! follows immediately.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 use tokio::task::{spawn_local, unconstrained};
 
@@ -39,6 +40,21 @@ pub(crate) fn write_in_batch(
         }
         batch.push(Box::new(write_or_wake));
     });
+}
+
+/// Lets the core's other ready tasks run first.
+///
+/// Unlike `tokio::task::yield_now`, this does not ask the kernel for new events in between.
+pub(crate) async fn wait_for_ready_tasks() {
+    let mut has_waited = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 fn write_batch() {

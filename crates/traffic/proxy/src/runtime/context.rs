@@ -1,7 +1,7 @@
 //! State that requests share, per core and per connection.
 
 use crate::accept::admission::{Admission, ConnectionPermit};
-use crate::accept::client_io::ClientTimeouts;
+use crate::accept::client_timeouts::ClientTimeouts;
 use crate::accept::connection_tracker::TrackedConnection;
 use crate::accept::group::{CountGuard, Group};
 use crate::accept::tls::Tls;
@@ -9,6 +9,7 @@ use crate::balance::RoundRobin;
 use crate::balance::live_rooms::LiveRooms;
 use crate::balance::rooms::RoomDirectory;
 use crate::balance::sticky::SidTable;
+use crate::exchange::address_text::AddressText;
 use crate::exchange::login::BoundConnection;
 use crate::exchange::pool::Pool;
 use crate::exchange::retries::RetryBudget;
@@ -17,10 +18,11 @@ use crate::observe::outcomes::{OutcomeCounters, OutcomeMonitor};
 use crate::options::ProxyOptions;
 use crate::route::basic_auth::PasswordChecker;
 use crate::route::table::{RoutingTable, Upstream};
+use crate::tunnel::PendingTunnel;
 use arc_swap::ArcSwap;
 use arc_swap::cache::Cache;
 use http::{HeaderValue, StatusCode};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -84,15 +86,17 @@ impl Core {
 /// State shared by all requests on one connection.
 pub(crate) struct Context {
     pub(crate) client: SocketAddr,
-    /// The client's address as a header value.
-    pub(crate) address: HeaderValue,
+    /// The client's address, formatted once for all requests.
+    pub(crate) address: AddressText,
     pub(crate) port: u16,
     pub(crate) local_ip: IpAddr,
     pub(crate) scheme: Scheme,
     pub(crate) group: Arc<Group>,
-    pub(crate) timeouts: Arc<ClientTimeouts>,
+    pub(crate) timeouts: Rc<ClientTimeouts>,
     pub(crate) guard: Rc<ConnectionGuard>,
     pub(crate) login: RefCell<Option<Box<BoundConnection>>>,
+    /// Set by a request that an upstream has upgraded.
+    pub(crate) pending_tunnel: Cell<Option<Box<PendingTunnel>>>,
 }
 
 /// The guards that a client socket holds while it is open, also as a tunnel. Dropped only after the

@@ -4,6 +4,7 @@
 //! the client's connections pass data in small steps, and so hold little. Above the limit, they
 //! give way by the [rule](crate::closing).
 
+use super::latch::Latch;
 use crate::accept::admission::Admission;
 use crate::accept::fair_share::ClientKey;
 use crate::closing::Work;
@@ -11,7 +12,6 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use tokio::sync::Notify;
 use twinsite_model::spec::ProxySpec;
 
 /// Maximum number of bytes per read for a client that is slowed down.
@@ -51,8 +51,7 @@ pub(crate) struct ConnectionState {
     /// Whether output waits for the client, also after the end of its request.
     pub(crate) is_stalled: AtomicBool,
     pub(crate) is_tunnel: AtomicBool,
-    must_close: AtomicBool,
-    exceeded: Notify,
+    must_close: Latch,
 }
 
 impl ConnectionState {
@@ -81,8 +80,7 @@ impl ClientMemory {
             .0;
         let (bytes, state) = self.connections.remove(&key)?;
         self.bytes -= bytes;
-        state.must_close.store(true, Ordering::Relaxed);
-        state.exceeded.notify_one();
+        state.must_close.set();
         Some(())
     }
 }
@@ -96,7 +94,7 @@ impl MemoryLedger {
 
         // A closing connection no longer counts, so that no further one closes for its bytes.
         client.bytes -= client.connections.remove(&key).map_or(0, |(old, _)| old);
-        if bytes > 0 && !owner.state.must_close.load(Ordering::Relaxed) {
+        if bytes > 0 && !owner.state.must_close.is_set() {
             client
                 .connections
                 .insert(key, (bytes, Arc::clone(&owner.state)));
@@ -220,9 +218,9 @@ impl MemoryAccount {
                 .is_some_and(|owner| owner.admission.memory.holds(owner, fraction))
     }
 
-    /// Completes when the connection must be closed.
+    /// Completes when the connection must be closed. Only one task at a time may wait.
     pub(crate) async fn exceeded(&self) {
-        self.state.exceeded.notified().await;
+        self.state.must_close.wait().await;
         let balance = self.balance();
         if let Some(owner) = &balance.owner {
             owner.admission.record_memory_excess(owner.client);
@@ -319,11 +317,7 @@ mod tests {
         ] {
             call.set(mebibytes << 20);
             assert_eq!(
-                [&idle, &request, &call].map(|it| it
-                    .account
-                    .state
-                    .must_close
-                    .load(Ordering::Relaxed)),
+                [&idle, &request, &call].map(|it| it.account.state.must_close.is_set()),
                 closed
             );
         }

@@ -16,6 +16,7 @@ use crate::accept::read_ahead::read_and;
 use crate::balance::live_rooms::CloseSignal;
 use crate::exchange::streams::tcp_socket;
 use crate::route::table::UpstreamLoad;
+use crate::runtime::direct_io::Direct;
 use crate::runtime::memory::Charge;
 use crate::runtime::timers::coarse_now;
 use bytes::Bytes;
@@ -171,9 +172,10 @@ impl Relay {
     }
 
     fn poll_up(&mut self, cx: &mut Context<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
+        let upstream = &mut Direct(&mut self.upstream);
         let copied = self
             .to_upstream
-            .poll(cx, &mut self.client, &mut self.upstream, moved, |_| true);
+            .poll(cx, &mut self.client, upstream, moved, |_| true);
         match ready!(copied) {
             Ok(()) => Poll::Ready(Ok(())),
             Err(failure) => self.to_upstream.fail(cx, &mut self.to_client, failure),
@@ -181,17 +183,18 @@ impl Relay {
     }
 
     fn poll_down(&mut self, cx: &mut Context<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
+        let upstream = &mut Direct(&mut self.upstream);
         let boundary = &mut self.boundary;
         let stops_at_frame_end = self.stops_at_frame_end;
-        let copied =
-            self.to_client
-                .poll(cx, &mut self.upstream, &mut self.client, moved, |bytes| {
-                    let Some(boundary) = boundary else {
-                        return true;
-                    };
-                    boundary.take(bytes);
-                    !stops_at_frame_end || !boundary.is_between_frames()
-                });
+        let copied = self
+            .to_client
+            .poll(cx, upstream, &mut self.client, moved, |bytes| {
+                let Some(boundary) = boundary else {
+                    return true;
+                };
+                boundary.take(bytes);
+                !stops_at_frame_end || !boundary.is_between_frames()
+            });
         match ready!(copied) {
             Ok(()) => Poll::Ready(Ok(())),
             Err(failure) => self.to_client.fail(cx, &mut self.to_upstream, failure),

@@ -1,6 +1,6 @@
 //! Decides which `Upgrade` requests may become tunnels (RFC 9110 section 7.8).
 
-use crate::exchange::headers::{lists, wants_websocket};
+use crate::route::header_summary::HeaderSummary;
 use http::{Method, Request, Version, header};
 
 /// Protocols that carry further HTTP requests. In a tunnel, those requests would bypass the routes.
@@ -16,15 +16,19 @@ pub(crate) enum UpgradeKind {
 
 impl UpgradeKind {
     /// Returns the kind of a request's upgrade; `None` if it has none, or one that is ignored.
-    pub(crate) fn of<B>(request: &Request<B>, allowed: &[String]) -> Option<Self> {
-        if request.version() != Version::HTTP_11 {
+    pub(crate) fn of<B>(
+        request: &Request<B>,
+        summary: HeaderSummary,
+        allowed: &[String],
+    ) -> Option<Self> {
+        let is_requested = summary.has_upgrade && summary.connection.upgrades;
+        if !is_requested || request.version() != Version::HTTP_11 {
             return None;
         }
 
-        let headers = request.headers();
-        let mut lines = headers.get_all(header::UPGRADE).iter();
+        let mut lines = request.headers().get_all(header::UPGRADE).iter();
         let protocol = lines.next()?.to_str().ok()?;
-        if wants_websocket(headers) {
+        if protocol.eq_ignore_ascii_case("websocket") {
             return (request.method() == Method::GET).then_some(Self::WebSocket);
         }
 
@@ -35,7 +39,30 @@ impl UpgradeKind {
             .iter()
             .any(|one| one == "*" || one.eq_ignore_ascii_case(protocol))
             && !CARRY_HTTP.iter().any(|one| one.eq_ignore_ascii_case(name));
-        (is_single && is_allowed && lists(headers, &header::CONNECTION, "upgrade"))
-            .then_some(Self::Opaque)
+        (is_single && is_allowed).then_some(Self::Opaque)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exchange::headers::tests::headers;
+
+    #[test]
+    fn a_websocket_needs_both_headers() {
+        let kind = |lines| {
+            let mut request = Request::new(());
+            *request.headers_mut() = headers(lines);
+            UpgradeKind::of(&request, HeaderSummary::of(request.headers()), &[])
+        };
+
+        let both = [
+            ("upgrade", "WebSocket"),
+            ("connection", "keep-alive, Upgrade"),
+        ];
+        assert_eq!(kind(&both), Some(UpgradeKind::WebSocket));
+        assert_eq!(kind(&both[..1]), None);
+        assert_eq!(kind(&both[1..]), None);
+        assert_eq!(kind(&[("upgrade", "h2c"), ("connection", "upgrade")]), None);
     }
 }

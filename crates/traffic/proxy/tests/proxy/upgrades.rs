@@ -2,6 +2,7 @@
 
 use crate::dying_upstreams::proxy_for;
 use crate::fixture::{SOON, TestProxy, ask, public, read_until, scripted};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -71,6 +72,28 @@ async fn an_allowed_protocol_becomes_a_byte_tunnel() {
             .unwrap();
         assert_eq!(echo, format!("{body}cat <early> late"));
     }
+}
+
+#[tokio::test]
+async fn the_tunnel_of_an_early_switch_begins_after_the_whole_body() {
+    let bench = allowing(&["tcp"]).await;
+    let mut stream = TcpStream::connect(bench.own).await.unwrap();
+    let request = upgrade("tcp", "first second");
+    let (start, rest) = request.split_at(request.len() - "second".len());
+
+    stream.write_all(start.as_bytes()).await.unwrap();
+    let mut echo = Vec::new();
+    let early = timeout(Duration::from_millis(100), stream.read_buf(&mut echo)).await;
+    assert!(early.is_err(), "{early:?}");
+
+    stream.write_all(rest.as_bytes()).await.unwrap();
+    let head = read_until(&mut stream, b"\r\n\r\n").await;
+    assert!(head.starts_with(b"HTTP/1.1 101 "));
+    stream.write_all(b" third").await.unwrap();
+    assert_eq!(
+        read_until(&mut stream, b"third").await,
+        b"first second third"
+    );
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use super::tests::connect;
 use super::*;
 use crate::accept::lease_check::LeaseCheck;
 use std::io::{ErrorKind, IoSlice};
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::yield_now;
 use twinsite_model::{FloatingIpName, Token};
@@ -123,7 +124,7 @@ async fn a_batch_writes_nothing_after_the_end_of_the_lease() {
 #[tokio::test(flavor = "local")]
 async fn a_batch_at_a_full_socket_wakes_its_connection_which_finishes_the_write() {
     let (mut io, client) = connect_async(&Group::new(None)).await;
-    let timeouts = Arc::clone(&io.timeouts);
+    let timeouts = Rc::clone(&io.timeouts);
     let zeros = fill(&io).await;
 
     // Like hyper, this task flushes whenever it is woken.

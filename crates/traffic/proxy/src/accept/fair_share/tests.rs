@@ -18,7 +18,7 @@ fn is_revoked(permit: &SharePermit) -> bool {
     permit
         .tracked
         .as_ref()
-        .is_some_and(|usage| usage.revoked.is_cancelled())
+        .is_some_and(|usage| usage.revoked.is_set())
 }
 
 /// Lets these addresses open a tunnel in turn. Returns the positions of those that hold one in the

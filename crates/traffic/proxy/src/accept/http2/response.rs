@@ -116,9 +116,9 @@ pub(super) fn respond(
 fn send_head(
     reply: &mut SendResponse<Bytes>,
     buffers: &StreamBuffers,
-    response: Response<ResponseBody>,
+    response: Response<Box<ResponseBody>>,
     is_head: bool,
-) -> Option<(Option<ResponseBody>, SendStream<Bytes>)> {
+) -> Option<(Option<Box<ResponseBody>>, SendStream<Bytes>)> {
     let (mut head, body) = response.into_parts();
     remove_connection_headers(&mut head.headers);
     head.headers.entry(header::DATE).or_insert_with(date);

@@ -1,7 +1,7 @@
 //! Parses the response head (RFC 9112 section 4).
 
 use super::framing::{Framing, ProtocolViolation};
-use crate::exchange::headers::{elements, is_hop_by_hop, named_in};
+use crate::exchange::headers::{ConnectionOptions, elements, is_hop_by_hop, named_in};
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, UPGRADE};
 use http::{Response, StatusCode, Version};
@@ -141,8 +141,7 @@ struct FramingHeaders {
     is_chunked: bool,
     /// Whether the length is ambiguous or uses an unknown form.
     is_unclear: bool,
-    closes: bool,
-    keeps_alive: bool,
+    connection: ConnectionOptions,
     idle_max: Option<Duration>,
     /// Further hop-by-hop headers that `Connection` lists.
     named: Vec<HeaderName>,
@@ -166,12 +165,10 @@ impl FramingHeaders {
                 self.is_chunked = true;
             }
             "connection" => {
-                let says = |wanted: &str| {
-                    elements(value).any(|element| element.eq_ignore_ascii_case(wanted))
-                };
-                self.closes |= says("close");
-                self.keeps_alive |= says("keep-alive");
-                self.named.extend(named_in(value));
+                self.connection.add_line(value);
+                if self.connection.names_headers {
+                    self.named.extend(named_in(value));
+                }
             }
             "keep-alive" => self.idle_max = idle_max(value),
             // hyper sends only the trailers that this header announces.
@@ -208,7 +205,12 @@ impl FramingHeaders {
     }
 
     fn keeps_alive(&self, version: Version) -> bool {
-        !self.closes && !self.is_unclear && (version == Version::HTTP_11 || self.keeps_alive)
+        let ConnectionOptions {
+            closes,
+            keeps_alive,
+            ..
+        } = self.connection;
+        !closes && !self.is_unclear && (version == Version::HTTP_11 || keeps_alive)
     }
 }
 

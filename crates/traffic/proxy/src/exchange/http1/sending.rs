@@ -6,9 +6,9 @@
 use crate::accept::client_body::BodyError;
 use crate::exchange::upload::{RequestBody, Upload};
 use crate::exchange::upstream_headers::UpstreamHeaders;
+use crate::runtime::direct_io::Direct;
 use bytes::Bytes;
 use http::Method;
-use http::header::{HeaderName, HeaderValue};
 use http::uri::PathAndQuery;
 use http_body::Body;
 use std::io::{self, IoSlice, Write};
@@ -53,7 +53,7 @@ pub(super) struct RequestSender {
     /// Chunk terminator, written after `data`.
     tail: &'static [u8],
     /// `None` once the whole body has been read.
-    body: Option<RequestBody>,
+    body: Option<Box<RequestBody>>,
     /// The body's progress, by which timeouts leave out the wait for the client. It outlives
     /// `body`.
     upload: Option<Upload>,
@@ -70,7 +70,7 @@ pub(super) struct RequestSender {
 
 impl RequestSender {
     /// Resets the sender for a new request, and encodes its head. [`Self::poll`] sends it.
-    pub(super) fn begin(&mut self, request: &RequestHead<'_>, body: Option<RequestBody>) {
+    pub(super) fn begin(&mut self, request: &RequestHead<'_>, body: Option<Box<RequestBody>>) {
         // The previous request's buffer is reused, to save an allocation.
         let mut prefix = std::mem::take(&mut self.prefix);
         prefix.clear();
@@ -84,14 +84,7 @@ impl RequestSender {
             prefix.extend_from_slice(part.as_bytes());
         }
 
-        // The `http` types admit no line break, so names and values need no escaping.
-        let write_line = |name: &HeaderName, value: &HeaderValue| {
-            prefix.extend_from_slice(name.as_str().as_bytes());
-            prefix.extend_from_slice(b": ");
-            prefix.extend_from_slice(value.as_bytes());
-            prefix.extend_from_slice(b"\r\n");
-        };
-        request.headers.each(write_line);
+        request.headers.write_to(&mut prefix);
 
         let body = body.filter(|body| !body.is_end_stream());
 
@@ -107,7 +100,7 @@ impl RequestSender {
             Some(None) => prefix.write_all(b"transfer-encoding: chunked\r\n\r\n"),
         };
 
-        let upload = body.as_ref().map(RequestBody::upload);
+        let upload = body.as_deref().map(RequestBody::upload);
         *self = Self {
             prefix,
             body,
@@ -139,7 +132,7 @@ impl RequestSender {
     }
 
     /// Returns the body of a request that was not sent.
-    pub(super) fn take_back(&mut self) -> Option<RequestBody> {
+    pub(super) fn take_back(&mut self) -> Option<Box<RequestBody>> {
         let data = std::mem::take(&mut self.data);
         let copied_data = std::mem::take(&mut self.copied_data);
         let mut body = self.body.take()?;
@@ -207,7 +200,7 @@ impl RequestSender {
     #[inline]
     fn poll_flush(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<()> {
         let flushed = if self.unflushed {
-            ready!(Pin::new(&mut *stream).poll_flush(cx))
+            ready!(Pin::new(&mut Direct(stream)).poll_flush(cx))
         } else {
             Ok(())
         };
@@ -280,7 +273,7 @@ impl RequestSender {
     fn write(&self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<usize>> {
         let parts = [&self.prefix[self.written..], &self.data, self.tail];
         let count = if self.data.is_empty() && self.tail.is_empty() {
-            ready!(Pin::new(stream).poll_write(cx, parts[0]))?
+            ready!(Pin::new(&mut Direct(stream)).poll_write(cx, parts[0]))?
         } else {
             ready!(Pin::new(stream).poll_write_vectored(cx, &parts.map(IoSlice::new)))?
         };

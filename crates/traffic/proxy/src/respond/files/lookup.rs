@@ -2,7 +2,6 @@
 
 use crate::accept::admission::LogThrottle;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -143,18 +142,22 @@ type Query = (PathBuf, String);
 #[derive(Default)]
 pub(crate) struct FileLookups {
     /// Whether each path is a directory; `None` if it is absent.
-    known: BTreeMap<Query, Option<bool>>,
-    unknown: RefCell<BTreeSet<Query>>,
+    known: Vec<(Query, Option<bool>)>,
+    unknown: RefCell<Vec<Query>>,
 }
 
 impl FileLookups {
     /// Whether a file or a directory is known to exist.
     pub(crate) fn exists(&self, root: &Path, path: &str, is_directory: bool) -> bool {
         let query = (root.to_owned(), path.to_owned());
-        if let Some(found) = self.known.get(&query) {
+        if let Some((_, found)) = self.known.iter().find(|(known, _)| *known == query) {
             return *found == Some(is_directory);
         }
-        self.unknown.borrow_mut().insert(query);
+
+        let mut unknown = self.unknown.borrow_mut();
+        if !unknown.contains(&query) {
+            unknown.push(query);
+        }
         false
     }
 
