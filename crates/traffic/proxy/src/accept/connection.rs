@@ -119,7 +119,6 @@ async fn serve_admitted(
     let timeouts = Rc::clone(&io.timeouts);
     let socket = io.socket.clone();
     let mut phases = group.phases();
-    phases.mark_changed(); // also see a phase that was set before subscribing
     let deadline = timeouts.first_deadline();
 
     let negotiation = handshake(&core, io, ends, role, &limits.proxy_protocol_from, deadline);
@@ -143,7 +142,7 @@ async fn serve_admitted(
         }
     };
 
-    // The wait above may have consumed a change of phase, which `drive` must still see.
+    // `drive` must also see a phase that was set before now.
     if group.is_leaving() {
         phases.mark_changed();
     }

@@ -129,7 +129,9 @@ pub(crate) fn line_size(name: &HeaderName, value: &HeaderValue) -> usize {
 
 /// Completes the headers of a response that switches to the first protocol in `Upgrade`.
 pub(crate) fn confirm_upgrade(headers: &mut HeaderMap) {
-    if let Some(protocol) = headers.get(header::UPGRADE).cloned() {
+    let mut lines = headers.get_all(header::UPGRADE).iter();
+    if let (Some(protocol), Some(_second)) = (lines.next(), lines.next()) {
+        let protocol = protocol.clone();
         headers.insert(header::UPGRADE, protocol);
     }
     headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));

@@ -35,6 +35,9 @@ use twinsite_connector::Stream;
 /// Number of reads and writes in one direction before the other gets its turn. Both together stay
 /// well below tokio's task budget, so that a busy stream cannot starve timers or close signals.
 const STEPS_MAX: usize = 8;
+/// Maximum number of bytes per read. The kernel sends them as one offloaded segment, whereas 64 KiB
+/// would need a tiny second one.
+const READ_BYTES_MAX: usize = 62 * 1024;
 /// How long to wait for the end of a frame before a tunnel is closed in the middle of it.
 const FRAME_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a client may take to answer a close.
@@ -100,7 +103,7 @@ impl Relay {
         let mut moved_down = false;
 
         // A client that holds much memory gets small reads, so that little data waits here.
-        let limit = self.unsent.account().read_limit();
+        let limit = self.unsent.account().read_limit().unwrap_or(READ_BYTES_MAX);
         self.to_upstream.read_limit = limit;
         self.to_client.read_limit = limit;
 
@@ -263,8 +266,8 @@ struct Direction {
     last_read: usize,
     /// Number of bytes read.
     total: u64,
-    /// Maximum number of bytes per read; `None` unless the client holds much memory.
-    read_limit: Option<usize>,
+    /// Maximum number of bytes per read.
+    read_limit: usize,
     read_ended: bool,
     source: Source,
     /// Whether the sink's side has failed. Reading continues, because a peer that is blocked in a
@@ -289,7 +292,7 @@ impl Direction {
         Self {
             last_read: rest.len(),
             total: 0,
-            read_limit: None,
+            read_limit: READ_BYTES_MAX,
             rest,
             read_ended: false,
             source: Source::Intact,
@@ -412,7 +415,7 @@ impl Direction {
                 continue;
             }
 
-            let read = read_and(cx, reader, self.read_limit, |cx, read| {
+            let read = read_and(cx, reader, Some(self.read_limit), |cx, read| {
                 let written = self.pass_on(cx, read, sink, moved, &mut may_continue_after);
                 Poll::Ready(Ok(written))
             });

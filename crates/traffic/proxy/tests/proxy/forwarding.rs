@@ -109,6 +109,24 @@ async fn unforwardable_requests_get_a_direct_response() {
 }
 
 #[tokio::test]
+async fn the_head_timeout_also_applies_after_a_response() {
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    bench.change(|spec, _| spec.proxy.head_timeout.0 = Duration::from_secs(1));
+
+    let mut stream = TcpStream::connect(bench.own).await.unwrap();
+    let head = b"GET /web/ HTTP/1.1\r\nHost: x\r\n";
+    stream
+        .write_all(&[head, &b"\r\n"[..]].concat())
+        .await
+        .unwrap();
+    read_until(&mut stream, b"\r\n\r\none\n").await;
+
+    stream.write_all(head).await.unwrap();
+    let closed = tokio::time::timeout(SOON, stream.read_to_end(&mut Vec::new())).await;
+    assert!(closed.is_ok(), "the longer idle timeout must not apply");
+}
+
+#[tokio::test]
 async fn a_dead_upstream_is_skipped_and_reported() {
     let dead = reserved_address();
     let bench = TestProxy::new(&[("dead", dead), ("alive", upstream("alive").await)]).await;
