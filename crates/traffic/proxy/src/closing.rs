@@ -12,8 +12,8 @@
 //! - **A TCP session has lost its server** (`route/table/sessions.rs`): the specification or the
 //!   node's orders for a route with `primary_only` exclude it.
 //! - **The room or its media has moved** (`balance/live_rooms.rs`): the cluster has agreed on that.
-//! - **One end is silent** (`accept/client_timeouts.rs`, `tunnel.rs`, `respond/body.rs`): a timeout of
-//!   the specification has passed.
+//! - **One end is silent** (`accept/client_timeouts.rs`, `tunnel.rs`, `respond/body.rs`): a
+//!   timeout of the specification has passed.
 //! - **The node is full** (`accept/fair_share.rs`): a much smaller client has sent a request, and
 //!   no connection with less [`Work`] can give way.
 //! - **A client holds too much memory** (`runtime/memory.rs`): it was slowed down, and has no

@@ -269,7 +269,8 @@ enum Event {
 /// serving a request. It expires if the client stays idle, sends its head too slowly, or stops
 /// reading.
 ///
-/// Only a change of `phases` has an effect, so the caller must mark any phase but `Open` as changed.
+/// Only a change of `phases` has an effect, so the caller must mark any phase but `Open` as
+/// changed.
 async fn drive<C: Future + Unpin>(
     connection: &mut C,
     shut_down: impl Fn(Pin<&mut C>),

@@ -155,7 +155,7 @@ fn is_authority(text: &str) -> bool {
     !text.contains('@') && Authority::try_from(text).is_ok()
 }
 
-/// Returns the length of the name in a usual authority, without the copy that the full parser makes.
+/// Returns the length of the name in a usual authority. Unlike the full parser, it makes no copy.
 fn plain_name_length(text: &str) -> Option<usize> {
     let is_of_name = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-');
     let name_length = text.bytes().take_while(is_of_name).count();

@@ -1,7 +1,7 @@
 //! Reads and writes TCP sockets by direct system calls. tokio only reports their readiness.
 //!
-//! tokio's own methods pass through mio, std and libc. A system call evicts their code from the
-//! processor's caches, so for a small message those layers cost a good part of the proxy's own time.
+//! tokio's own methods pass through mio, std and libc. For a small message, those layers cost
+//! measurable time.
 
 use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
