@@ -2,23 +2,12 @@
 //! moves only its own keys. Every node computes the same choice from the same list, without a
 //! shared table.
 
-use xxhash_rust::xxh64::{Xxh64, xxh64};
-
-/// Length up to which an address and a key are hashed in one piece, which is faster.
-const JOINED_BYTES_MAX: usize = 96;
+use xxhash_rust::xxh64::Xxh64;
 
 /// Returns an upstream's score for a key: XXH64 with seed 0 of the address followed by the key.
 /// Caddy's `ip_hash` uses the same function, so clients keep their upstream after a migration from
 /// Caddy.
-#[inline]
 pub fn score(address: &str, key: &[u8]) -> u64 {
-    if let Some(joined) = [0; JOINED_BYTES_MAX].get_mut(..address.len() + key.len()) {
-        let (start, end) = joined.split_at_mut(address.len());
-        start.copy_from_slice(address.as_bytes());
-        end.copy_from_slice(key);
-        return xxh64(joined, 0);
-    }
-
     let mut hasher = Xxh64::new(0);
     hasher.update(address.as_bytes());
     hasher.update(key);
@@ -78,15 +67,6 @@ mod tests {
         choose(numbered, |(_, address)| address, ip.as_bytes())
             .map(|(index, _)| index)
             .unwrap()
-    }
-
-    #[test]
-    fn the_score_is_the_same_hash_at_every_length() {
-        for length in 0..2 * JOINED_BYTES_MAX {
-            let key = "k".repeat(length);
-            let whole = xxh64(format!("a:1{key}").as_bytes(), 0);
-            assert_eq!(score("a:1", key.as_bytes()), whole);
-        }
     }
 
     /// The vectors of Caddy's own test of `ip_hash`, and three with the addresses of the meeting

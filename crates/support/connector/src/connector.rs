@@ -27,8 +27,8 @@ const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(50);
 /// The intended use of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// Ordinary requests and responses. The server may accept the connection only with its first
-    /// bytes, or its close.
+    /// Ordinary requests and responses. The caller must send or close first, because that completes
+    /// the server's side of the handshake.
     Requests,
     /// The same for a protocol upgrade, which always uses HTTP/1.1.
     Upgrade,

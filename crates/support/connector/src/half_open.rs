@@ -32,7 +32,7 @@ async fn connect(socket: Socket, address: SocketAddr) -> io::Result<TcpStream> {
     }
     let stream = TcpStream::from_std(socket.into())?;
 
-    // Within one host, the handshake is complete already.
+    // Within one host, the handshake is usually complete already.
     if stream.peer_addr().is_err() {
         stream.writable().await?;
         if let Some(error) = stream.take_error()? {

@@ -45,7 +45,8 @@ pub(crate) fn choose<'a>(
     tried: &[UpstreamName],
     turns: &RoundRobin,
 ) -> Option<&'a Upstream> {
-    // Fast path: the winner among all upstreams of a tier also wins among any part of them.
+    // Fast path: if the winner of the whole tier takes its full share, the state of the other
+    // upstreams cannot change the choice.
     if selection.balance == Balance::IpHash && !selection.is_uneven && tried.is_empty() {
         let best_tier = table.tiers(selection, ip).next()?;
         let members = best_tier.iter().map(|index| &table.upstreams[*index]);

@@ -1,4 +1,4 @@
-//! What a client connection is waiting for, and how long it may wait.
+//! The timeouts of a client connection: for a request head, for idleness and for blocked writes.
 
 use super::outbox::Outbox;
 use crate::observe::guards::Guard;
@@ -18,8 +18,8 @@ const HTTP2_UNFLUSHED_BYTES: usize = 40 * 1024;
 enum Activity {
     /// No bytes have arrived since the last response, which ended at this time.
     Idle(Instant),
-    /// A head has just begun. It is usually complete at once, and then needs no reading of the
-    /// clock.
+    /// The first bytes of a head have arrived. Its timeout starts only if the proxy must wait for
+    /// the rest, which saves most requests a clock read.
     HeadBegins,
     /// A head has been incomplete since this time.
     Head(Instant),
@@ -127,7 +127,7 @@ impl ClientTimeouts {
         }
     }
 
-    /// Records that a read has found nothing. That starts the timeout of an incomplete head.
+    /// Starts the timeout of an incomplete head. Call it when a read is pending.
     pub(super) fn await_input(&self) {
         if matches!(self.activity.get(), Activity::HeadBegins) {
             self.activity.set(Activity::Head(Instant::now()));

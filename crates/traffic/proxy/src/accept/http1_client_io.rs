@@ -108,7 +108,8 @@ impl Http1ClientIo {
         if limit.is_none() && self.encoder.is_within_body() {
             ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
         } else {
-            // For a head, the core's buffer and a copy are cheaper than hyper's uninitialised one.
+            // A direct system call needs an initialised buffer, and hyper's is not. So a head is
+            // read into the core's buffer, and copied.
             let limit = limit.unwrap_or(READ_BYTES).min(buf.remaining());
             ready!(read_and(cx, &mut self.stream, Some(limit), |_, read| {
                 buf.put_slice(read);

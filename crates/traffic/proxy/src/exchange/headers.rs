@@ -13,7 +13,7 @@ pub(crate) const NODE: HeaderName = HeaderName::from_static("x-twinsite-node");
 /// The token of its lease.
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-twinsite-token");
 
-/// What the lines of a `Connection` header say.
+/// The options in the lines of a `Connection` header.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ConnectionOptions {
     pub(crate) closes: bool,

@@ -34,7 +34,7 @@ impl HeaderSink for HeaderMap {
     }
 }
 
-/// The lines of HTTP/1.1. The `http` types admit no line break, so nothing needs escaping.
+/// Writes HTTP/1.1 header lines. Valid headers have no line break, so they are not escaped.
 impl HeaderSink for Vec<u8> {
     fn put(&mut self, name: &HeaderName, value: &HeaderValue) {
         write_line(self, name.as_str(), value.as_bytes());
@@ -176,7 +176,7 @@ impl ForwardedInfo {
         } else {
             Vec::new()
         };
-        // Clients send `Host` first, so this search is shorter than a lookup.
+        // `Host` is usually the first header, so this search ends at once.
         let sent_host = || headers.iter().find(|(name, _)| **name == header::HOST);
         let host = self.host.as_ref().or_else(|| Some(sent_host()?.1));
         if let Some(host) = host {
