@@ -4,6 +4,7 @@
 //! first, and a later one is used only if no earlier one has a candidate. A *slot* is a place
 //! within an upstream's `connections_max`.
 
+pub(crate) mod hash_cache;
 pub(crate) mod live_rooms;
 pub(crate) mod loss;
 pub(crate) mod outlier_detection;
@@ -45,19 +46,6 @@ pub(crate) fn choose<'a>(
     tried: &[UpstreamName],
     turns: &RoundRobin,
 ) -> Option<&'a Upstream> {
-    // Fast path: if the winner of the whole tier takes its full share, the state of the other
-    // upstreams cannot change the choice.
-    if selection.balance == Balance::IpHash && !selection.is_uneven && tried.is_empty() {
-        let best_tier = table.tiers(selection, ip).next()?;
-        let members = best_tier.iter().map(|index| &table.upstreams[*index]);
-        if let Some(winner) = by_hash(members, client)
-            && !winner.load.outlier_detector.is_ejected()
-            && winner.load.slow_start_state.share().is_none()
-        {
-            return Some(winner);
-        }
-    }
-
     let choose_among = |skips_ejected: bool| {
         let is_eligible =
             |upstream: &Upstream| !skips_ejected || !upstream.load.outlier_detector.is_ejected();

@@ -260,7 +260,7 @@ impl Exchange {
     /// `table` is the request's own, or the newer one from `table_for_retry`.
     async fn try_upstreams(
         &mut self,
-        table: &RoutingTable,
+        table: &Arc<RoutingTable>,
     ) -> Result<UpstreamResponse, RequestError> {
         let route = &table.routes[self.route];
         let core = Rc::clone(&self.finish.core);
@@ -338,7 +338,7 @@ impl Exchange {
     #[inline]
     fn next_upstream<'t>(
         &self,
-        table: &'t RoutingTable,
+        table: &'t Arc<RoutingTable>,
         route: &'t Route,
         pinned: Option<&'t Upstream>,
         tried: &[UpstreamName],
@@ -392,7 +392,7 @@ impl Exchange {
     /// Chooses an upstream by load balancing, among those that the request has not tried.
     fn choose_upstream<'t>(
         &self,
-        table: &'t RoutingTable,
+        table: &'t Arc<RoutingTable>,
         route: &'t Route,
         tried: &[UpstreamName],
     ) -> Result<&'t Upstream, RequestError> {
@@ -401,6 +401,14 @@ impl Exchange {
         let hash_key = choice.and_then(|choice| choice.hash_key.as_ref());
         let key = hash_key.map_or(self.request.address.as_bytes(), HeaderValue::as_bytes);
         let turns = &self.finish.core.turns;
+
+        let cache = &self.finish.context.hash_cache;
+        if hash_key.is_none()
+            && tried.is_empty()
+            && let Some(upstream) = cache.choose(table, self.route, ip, self.request.client_ip, key)
+        {
+            return Ok(upstream);
+        }
 
         match choose(table, &route.selection, ip, key, tried, turns) {
             Some(upstream) => Ok(upstream),
@@ -681,7 +689,9 @@ impl Exchange {
         let status = answered.response.status();
         self.count_response(route, upstream, status, asked_at);
 
-        if answered.response.headers().contains_key(&ACCEL_REDIRECT) && !self.is_behind_proxy() {
+        // Among the few headers of a response, a search is cheaper than the hash of this name.
+        let mut names = answered.response.headers().keys();
+        if names.any(|name| *name == ACCEL_REDIRECT) && !self.is_behind_proxy() {
             return Err(reject_response(upstream, ProtocolViolation::AccelRedirect));
         }
         if status != StatusCode::SWITCHING_PROTOCOLS {

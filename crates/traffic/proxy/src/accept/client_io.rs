@@ -105,6 +105,10 @@ impl ClientIo {
         Ok(&self.unread[known..])
     }
 
+    pub(super) fn is_in_handover(&self) -> bool {
+        self.group.is_in_handover()
+    }
+
     fn wrote(&mut self, stalls: bool) {
         let was_flowing = std::mem::replace(&mut self.is_flowing, !stalls);
         if was_flowing && !stalls {

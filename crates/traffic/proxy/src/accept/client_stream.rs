@@ -15,6 +15,15 @@ pub(crate) fn socket_of(stream: &ClientStream) -> &ClientSocket {
     }
 }
 
+/// Whether a shutdown does more than the close of the socket. It sends the `close_notify` of TLS,
+/// and waits for a handover.
+pub(crate) fn needs_shutdown(stream: &ClientStream) -> bool {
+    match stream {
+        Either::Left(io) => io.is_in_handover(),
+        Either::Right(_) => true,
+    }
+}
+
 /// Closes a client's socket with a reset.
 pub(crate) fn reset(stream: &ClientStream) {
     socket_of(stream).close(true);

@@ -12,6 +12,7 @@ use super::http2::Http2Server;
 use super::listeners::{Endpoints, watch_http2_client};
 use super::port_role::PortRole;
 use super::{rejections, short_keep_alive};
+use crate::balance::hash_cache::HashCache;
 use crate::exchange::address_text::AddressText;
 use crate::observe::guards::Guard;
 use crate::respond::overload_response::send_overload_response;
@@ -166,6 +167,7 @@ async fn serve_admitted(
         timeouts: Rc::clone(&timeouts),
         guard: Rc::clone(guard),
         login: RefCell::default(),
+        hash_cache: HashCache::default(),
         pending_tunnel: Cell::default(),
     });
 

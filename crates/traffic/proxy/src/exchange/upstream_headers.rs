@@ -46,7 +46,11 @@ impl HeaderSink for Vec<u8> {
     }
 }
 
-#[inline]
+#[allow(
+    clippy::inline_always,
+    reason = "a constant name then needs no call to copy it"
+)]
+#[inline(always)]
 fn write_line(head: &mut Vec<u8>, name: &str, value: &[u8]) {
     head.extend_from_slice(name.as_bytes());
     head.extend_from_slice(b": ");

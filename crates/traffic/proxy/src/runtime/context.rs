@@ -6,6 +6,7 @@ use crate::accept::connection_tracker::TrackedConnection;
 use crate::accept::group::{CountGuard, Group};
 use crate::accept::tls::Tls;
 use crate::balance::RoundRobin;
+use crate::balance::hash_cache::HashCache;
 use crate::balance::live_rooms::LiveRooms;
 use crate::balance::rooms::RoomDirectory;
 use crate::balance::sticky::SidTable;
@@ -95,6 +96,7 @@ pub(crate) struct Context {
     pub(crate) timeouts: Rc<ClientTimeouts>,
     pub(crate) guard: Rc<ConnectionGuard>,
     pub(crate) login: RefCell<Option<Box<BoundConnection>>>,
+    pub(crate) hash_cache: HashCache,
     /// Set by a request that an upstream has upgraded.
     pub(crate) pending_tunnel: Cell<Option<Box<PendingTunnel>>>,
 }

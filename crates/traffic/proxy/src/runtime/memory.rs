@@ -125,7 +125,7 @@ impl MemoryLedger {
     }
 }
 
-/// The charges of one connection. Only its own core uses it, but hyper and h2 require `Send`.
+/// The charges of one connection. Only its own core uses it, but the buffers of h2 must be `Send`.
 #[derive(Default)]
 pub(crate) struct MemoryAccount {
     balance: Mutex<Balance>,

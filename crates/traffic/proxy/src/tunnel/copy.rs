@@ -11,7 +11,7 @@ use super::Tunnel;
 use super::delivery::{Delivery, Progress};
 use super::frames::FrameBoundary;
 use super::send_queue::unacknowledged_bytes;
-use crate::accept::client_stream::{ClientStream, socket_of};
+use crate::accept::client_stream::{ClientStream, needs_shutdown, socket_of};
 use crate::accept::read_ahead::read_and;
 use crate::balance::live_rooms::CloseSignal;
 use crate::exchange::streams::tcp_socket;
@@ -186,6 +186,10 @@ impl Relay {
     }
 
     fn poll_down(&mut self, cx: &mut Context<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
+        // Usually the client closes first, and the end of this direction then ends the tunnel.
+        let is_last = self.to_upstream.done && self.to_upstream.is_intact();
+        self.to_client.is_closed_by_drop = is_last && !needs_shutdown(&self.client);
+
         let upstream = &mut Direct(&mut self.upstream);
         let boundary = &mut self.boundary;
         let stops_at_frame_end = self.stops_at_frame_end;
@@ -275,6 +279,8 @@ struct Direction {
     discards: bool,
     /// Whether TLS may still buffer written bytes.
     unflushed: bool,
+    /// Whether the sink is dropped right after this direction's end, and needs no shutdown first.
+    is_closed_by_drop: bool,
     done: bool,
 }
 
@@ -298,12 +304,18 @@ impl Direction {
             source: Source::Intact,
             discards: false,
             unflushed: false,
+            is_closed_by_drop: false,
             done: false,
         }
     }
 
     fn is_empty(&self) -> bool {
         self.rest.is_empty()
+    }
+
+    /// Whether neither the reader nor the sink has failed.
+    fn is_intact(&self) -> bool {
+        self.source == Source::Intact && !self.discards
     }
 
     /// Returns the memory of the data that waits here, and of its copy in TLS.
@@ -408,7 +420,7 @@ impl Direction {
             // The close is passed on in this direction only. The other direction may go on.
             if self.read_ended {
                 // An orderly close would pass a broken stream off as complete.
-                if self.source == Source::Intact && !self.discards {
+                if self.is_intact() && !self.is_closed_by_drop {
                     ready!(shut_down(cx, sink)).map_err(Failure::Write)?;
                 }
                 self.done = true;

@@ -31,10 +31,11 @@ fn responder(answer: &str) -> String {
 /// Sends one request on a persistent connection. The response is complete once the request has been
 /// echoed.
 async fn ask_again(stream: &mut TcpStream, path: &str) -> String {
-    stream
-        .write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())
-        .await
-        .unwrap();
+    exchange_again(stream, &format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n")).await
+}
+
+async fn exchange_again(stream: &mut TcpStream, request: &str) -> String {
+    stream.write_all(request.as_bytes()).await.unwrap();
     let head = read_until(stream, b"\r\n\r\n").await;
     let body = read_until(stream, b"\r\n\r\n").await;
     String::from_utf8([head, body].concat()).unwrap()
@@ -208,6 +209,44 @@ async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
             .contains("x-forwarded-proto: http\r\n"),
         "{answer}"
     );
+}
+
+/// A connection remembers its last choice, which must never outlast a change of its inputs.
+#[tokio::test]
+async fn ip_hash_on_one_connection_follows_the_client_and_the_verdicts() {
+    let upstreams = three().await;
+    let mut bench = TestProxy::with(&upstreams, |spec| {
+        spec.proxy.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    })
+    .await;
+    let texts: Vec<_> = upstreams
+        .iter()
+        .map(|(name, address)| (*name, address.to_string()))
+        .collect();
+    let expected = |client: &str, without: &str| {
+        let candidates = texts.iter().filter(|(name, _)| *name != without);
+        let chosen = rendezvous::choose(candidates, |(_, address)| address, client.as_bytes());
+        chosen.unwrap().0
+    };
+
+    let mut kept = TcpStream::connect(bench.own).await.unwrap();
+    let mut ask_for = async |client: &str| {
+        let request =
+            format!("GET /rooms/ HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: {client}\r\n\r\n");
+        responder(&exchange_again(&mut kept, &request).await)
+    };
+
+    for host in 1..=24 {
+        let client = format!("198.51.100.{host}");
+        let winner = expected(&client, "");
+        assert_eq!(ask_for(&client).await, winner);
+
+        bench.judge(winner, Verdict::Unhealthy);
+        assert_eq!(ask_for(&client).await, expected(&client, winner));
+
+        bench.judge(winner, Verdict::Healthy);
+        assert_eq!(ask_for(&client).await, winner);
+    }
 }
 
 #[tokio::test]

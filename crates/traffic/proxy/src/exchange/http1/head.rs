@@ -229,10 +229,14 @@ fn idle_max(value: &HeaderValue) -> Option<Duration> {
 
 /// Parses a length that consists only of digits.
 fn content_length(value: &[u8]) -> Option<u64> {
-    let digits = std::str::from_utf8(value)
-        .ok()
-        .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))?;
-    digits.parse().ok()
+    if value.is_empty() {
+        return None;
+    }
+
+    value.iter().try_fold(0_u64, |length, byte| {
+        let digit = char::from(*byte).to_digit(10)?;
+        length.checked_mul(10)?.checked_add(digit.into())
+    })
 }
 
 #[cfg(test)]
