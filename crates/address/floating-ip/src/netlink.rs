@@ -29,6 +29,7 @@ mod kernel;
 mod neighbours;
 mod relay;
 mod reply_routes;
+mod shared_reading;
 
 pub use fence::firewall::{installed_rules, remove_rules};
 pub use fence::layers::Layer;
@@ -151,16 +152,8 @@ impl Netlink {
             return Ok(refresher);
         }
 
-        // The start waits for the kernel's lock over all interfaces. The caller's thread must keep
-        // renewing leases meanwhile.
-        let place = self.place.clone();
-        let layers = self.layers;
         let earlier = Arc::clone(&self.earlier);
-        let start = move || FirewallRefresher::start(place, layers, earlier);
-        let started = match self.runtime.spawn_blocking(start).await {
-            Ok(started) => started,
-            Err(error) => Err(io::Error::other(error)),
-        };
+        let started = FirewallRefresher::start(self.place.clone(), self.layers, earlier).await;
         let started = started.map_err(|error| self.refused(&error));
 
         let mut state = self.state();

@@ -9,4 +9,5 @@ pub(crate) mod lease_task;
 mod owner_watches;
 pub(crate) mod provider_calls;
 pub(crate) mod release_notice;
+mod renewal_batch;
 pub(crate) mod routes;

@@ -193,6 +193,11 @@ impl LeaseClient {
         self.is_aligned = count >= ALIGNED_ADDRESSES_MIN;
     }
 
+    /// Whether the clients of the other addresses renew at the same times as this one.
+    pub const fn is_aligned(&self) -> bool {
+        self.is_aligned
+    }
+
     /// Processes one input and returns the resulting actions. `now` is this machine's monotonic
     /// clock.
     pub fn step(&mut self, now: BootTime, input: LeaseClientInput) -> Vec<LeaseClientAction> {

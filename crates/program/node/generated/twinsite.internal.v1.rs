@@ -480,7 +480,7 @@ pub struct ReportResponse {
     #[prost(map = "string, uint32", tag = "8")]
     pub alarms: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RenewRequest {
     #[prost(string, tag = "1")]
     pub ip: ::prost::alloc::string::String,
@@ -496,8 +496,23 @@ pub struct RenewRequest {
     /// do not reach the owner.
     #[prost(bool, tag = "6")]
     pub holding: bool,
+    /// Further renewals of the same node and incarnation.
+    #[prost(message, repeated, tag = "7")]
+    pub more: ::prost::alloc::vec::Vec<FurtherRenewal>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+/// The fields have the meaning of those in `RenewRequest`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FurtherRenewal {
+    #[prost(string, tag = "1")]
+    pub ip: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub token: ::core::option::Option<Token>,
+    #[prost(uint64, tag = "3")]
+    pub sequence: u64,
+    #[prost(bool, tag = "4")]
+    pub holding: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RenewResponse {
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
@@ -506,6 +521,9 @@ pub struct RenewResponse {
     pub lease_nanos: ::core::option::Option<u64>,
     #[prost(enumeration = "RenewRefusal", tag = "3")]
     pub refusal: i32,
+    /// A response for each entry of `more`. An older node ignores those entries, and sends none.
+    #[prost(message, repeated, tag = "4")]
+    pub more: ::prost::alloc::vec::Vec<RenewResponse>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReleaseRequest {

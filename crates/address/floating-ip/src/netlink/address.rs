@@ -147,6 +147,10 @@ impl AddressHandle {
         )
     }
 
+    pub(super) fn interface_name(&self) -> &str {
+        &self.interface
+    }
+
     pub(super) fn ip(&self) -> IpAddr {
         self.ip
     }

@@ -3,6 +3,7 @@
 use super::address::{AddressHandle, Interface};
 use super::fence::layers::{Layers, remaining};
 use super::neighbours::announce::LinkWatch;
+use super::shared_reading::SharedReading;
 use crate::clock::Lease;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub(super) struct InterfaceAddress {
     /// The lease under which the address is assigned.
     lease: Option<Lease>,
     link: LinkWatch,
+    shared_reading: Arc<SharedReading>,
 }
 
 impl InterfaceAddress {
@@ -38,6 +40,7 @@ impl InterfaceAddress {
         let index = address.interface()?.index;
         is_protected.store(true, Ordering::Release);
         Ok(Self {
+            shared_reading: SharedReading::of(address.interface_name()),
             address,
             layers,
             protected_index: Some(index),
@@ -77,6 +80,22 @@ impl InterfaceAddress {
     /// Refreshes the address's lifetime. Returns false if the lease has expired; the kernel then
     /// removes the address.
     pub(super) fn refresh(&mut self) -> io::Result<bool> {
+        self.refresh_with(|this, _| this.address.interface())
+    }
+
+    /// Like [`Self::refresh`], but uses another address's recent reading of the interface.
+    pub(super) fn refresh_periodically(&mut self) -> io::Result<bool> {
+        self.refresh_with(|this, index| {
+            let read = || this.address.interface();
+            this.shared_reading.recent_or(Instant::now(), index, read)
+        })
+    }
+
+    /// `read_interface` gets the index of the interface that the rules protect.
+    fn refresh_with(
+        &mut self,
+        read_interface: fn(&mut Self, u32) -> io::Result<Interface>,
+    ) -> io::Result<bool> {
         let Some(lease) = self.lease.clone() else {
             return Ok(false);
         };
@@ -84,7 +103,7 @@ impl InterfaceAddress {
             return Ok(lease.holds());
         };
 
-        let interface = self.address.interface()?;
+        let interface = read_interface(self, protected_index)?;
         if interface.index != protected_index || !interface.is_up {
             // The interface is down or was recreated, and its egress rules vanished with the old
             // one.

@@ -4,6 +4,7 @@
 use super::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle, ServedPorts};
 use super::lease_task::{AssignedDriver, FloatingIpDriver, LeaseIdentity, LeaseTask};
 use super::owner_watches::OwnerWatches;
+use super::renewal_batch::RenewalBatch;
 use crate::context::NodeContext;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
@@ -21,6 +22,7 @@ pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
     tasks: BTreeMap<FloatingIpName, FloatingIpTask>,
     /// Started with the first lease task.
     owners: Option<OwnerWatches>,
+    renewal_batch: RenewalBatch,
     /// Join handles of the lease tasks.
     join_handles: Vec<M::JoinHandle<()>>,
     /// Aborts the lease tasks, without a release, when this supervisor is dropped.
@@ -97,6 +99,7 @@ impl<M: NodeRuntime> Default for FloatingIpSupervisor<M> {
         Self {
             tasks: BTreeMap::new(),
             owners: None,
+            renewal_batch: RenewalBatch::default(),
             join_handles: Vec::new(),
             orphaned,
             _orphans: orphans,
@@ -258,7 +261,8 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 assigned_driver.subscribe(),
                 spec.timing(),
                 node_context.margins.clone(),
-            );
+            )
+            .with_batch(self.renewal_batch.clone());
 
             let stop = CancellationToken::new();
             let span = tracing::debug_span!("lease", ip = %ip.name);

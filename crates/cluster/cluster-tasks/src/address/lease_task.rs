@@ -3,6 +3,7 @@
 //! module executes them.
 
 use super::owner_watches::OwnerWatch;
+use super::renewal_batch::RenewalBatch;
 use crate::leader::controller_task::ControllerHandle;
 use crate::peer::margins::Margins;
 use crate::peer::peers::PeerRpc;
@@ -67,6 +68,7 @@ pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     /// The local controller, which handles renewals and releases while this node is the leader.
     controller_task: ControllerHandle,
     peers: P,
+    renewal_batch: RenewalBatch,
     assigned_driver: watch::Receiver<AssignedDriver>,
     /// The current driver. It is replaced by `assigned_driver` once the old driver has released
     /// everything.
@@ -95,6 +97,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             raft,
             controller_task,
             peers,
+            renewal_batch: RenewalBatch::default(),
             assigned_driver,
             ip_driver: None,
             failed: None,
@@ -102,6 +105,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             is_reload_settled: Arc::default(),
             margins,
         }
+    }
+
+    /// Lets this task's renewals join those of the node's other addresses.
+    pub(super) fn with_batch(mut self, renewal_batch: RenewalBatch) -> Self {
+        self.renewal_batch = renewal_batch;
+        self
     }
 
     /// Turns each event into an input of the lease client: responses, timers, and changes of owner,
@@ -279,7 +288,10 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let mut stop = None;
         for output in client.step(M::boot_now(), input) {
             match output {
-                LeaseClientAction::SendRenew(renewal) => self.renew(renewal, results.clone()),
+                LeaseClientAction::SendRenew(renewal) => {
+                    let batch = client.is_aligned().then(|| self.renewal_batch.clone());
+                    self.renew(renewal, batch, results.clone());
+                }
                 LeaseClientAction::Hold { token, until } => {
                     // Without a driver, `run` gives the token up after this step.
                     if let Some(ip_driver) = &self.ip_driver {
@@ -324,7 +336,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     /// Sends a renewal to the leader in the background, and passes the grant or refusal to
     /// `results`. A missing leader, an error or a whole lease without a response produces no input.
     /// The lease client sends the next renewal on its own timer.
-    fn renew(&self, renewal: Renewal, results: mpsc::Sender<LeaseClientInput>) {
+    fn renew(
+        &self,
+        renewal: Renewal,
+        batch: Option<RenewalBatch>,
+        results: mpsc::Sender<LeaseClientInput>,
+    ) {
         let controller_task = self.controller_task.clone();
         let peers = self.peers.clone();
         let leader = self.leader();
@@ -335,15 +352,21 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         drop(M::spawn(async move {
             let token = renewal.token;
             let seq = renewal.seq;
-            let answer = match leader {
-                None => return,
-                Some(leader) if leader == me => {
+            let answer = match (leader, batch) {
+                (None, _) => return,
+                (Some(leader), _) if leader == me => {
                     match M::timeout(timeout, controller_task.renew(renewal)).await {
                         Ok(Ok(answer)) => answer,
                         Ok(Err(_)) | Err(_) => return,
                     }
                 }
-                Some(leader) => match peers.renew(leader, renewal, timeout).await {
+                (Some(leader), Some(batch)) => {
+                    match batch.renew::<M>(&peers, leader, renewal, timeout).await {
+                        Some(answer) => answer,
+                        None => return,
+                    }
+                }
+                (Some(leader), None) => match peers.renew(leader, renewal, timeout).await {
                     Ok(answer) => answer,
                     Err(error) => {
                         tracing::debug!(%error, "lease renewal failed");

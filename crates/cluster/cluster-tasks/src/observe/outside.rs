@@ -19,7 +19,7 @@ use futures_util::future::{join, join_all};
 use pace::ProbePace;
 use parking_lot::{Mutex, MutexGuard};
 use ports::PortHistory;
-use slots::ProbeSlots;
+use slots::{ProbeSlots, batch_of};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -201,10 +201,11 @@ impl ExternalProber {
     }
 }
 
-async fn wait_for_slot<M: NodeRuntime>(slots: &Mutex<ProbeSlots>, gap: Duration) {
+async fn wait_for_slot<M: NodeRuntime>(slots: &Mutex<ProbeSlots>, pace: ProbePace) {
     loop {
-        let slot = slots.lock().reserve(M::boot_now(), gap);
-        M::sleep(slot.since(M::boot_now())).await;
+        let slot = slots.lock().reserve(M::boot_now(), pace.gap);
+        let start = batch_of(slot, pace.batch_period);
+        M::sleep(start.since(M::boot_now())).await;
         if !slots.lock().is_paused(M::boot_now()) {
             return;
         }
@@ -240,8 +241,11 @@ impl AddressProbe {
 
             let interval = if silent && began < fast_until {
                 pace.silent_interval
-            } else {
+            } else if silent {
                 pace.interval
+            } else {
+                // The wait for the batch must not lengthen the interval.
+                pace.interval.saturating_sub(pace.batch_period)
             };
             let pause = interval
                 .saturating_sub(M::boot_now().since(began))
@@ -262,7 +266,7 @@ impl AddressProbe {
             // The probes of all answering addresses take turns, `gap` apart, because a burst would
             // compete with a takeover. A silent address skips that queue, to keep its faster pace.
             if !silent && !pace.gap.is_zero() {
-                wait_for_slot::<M>(&self.slots, pace.gap).await;
+                wait_for_slot::<M>(&self.slots, pace).await;
             }
         }
     }

@@ -80,6 +80,18 @@ pub trait PeerRpc: Clone + Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<RenewalAnswer, Self::Error>> + Send;
 
+    /// Sends several renewals of one incarnation to a node, and returns the answers in order. An
+    /// older node answers only the first, and ignores the others.
+    fn renew_all(
+        &self,
+        to: NodeId,
+        renewals: &[Renewal],
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Vec<RenewalAnswer>, Self::Error>> + Send {
+        let renew = move |renewal: &Renewal| self.renew(to, renewal.clone(), timeout);
+        try_join_all(renewals.iter().map(renew))
+    }
+
     /// Requests a quorum-confirmed read index from the leader. A node that has applied the log up
     /// to it sees every write acknowledged before the request.
     fn read_index(

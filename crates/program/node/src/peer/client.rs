@@ -526,13 +526,24 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
         renewal: Renewal,
         timeout: Duration,
     ) -> Result<RenewalAnswer, PeerError> {
-        let request = wire::renewal_to_pb(renewal);
-        let answer = self
-            .call(to, CallPriority::Urgent, timeout, async |mut client| {
-                client.renew(request).await
-            })
-            .await?;
-        Ok(wire::answer(answer)?)
+        let response = self.send_renewals(to, &renewal, &[], timeout).await?;
+        Ok(wire::answer(&response)?)
+    }
+
+    async fn renew_all(
+        &self,
+        to: NodeId,
+        renewals: &[Renewal],
+        timeout: Duration,
+    ) -> Result<Vec<RenewalAnswer>, PeerError> {
+        let [first, more @ ..] = renewals else {
+            return Ok(Vec::new());
+        };
+
+        let response = self.send_renewals(to, first, more, timeout).await?;
+        let responses = std::iter::once(&response).chain(&response.more);
+        let answers = responses.take(renewals.len()).map(wire::answer);
+        Ok(answers.collect::<Result<_, _>>()?)
     }
 
     async fn read_index(&self, to: NodeId, timeout: Duration) -> Result<LogIndex, PeerError> {
@@ -579,6 +590,20 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
 }
 
 impl PeerClient {
+    async fn send_renewals(
+        &self,
+        to: NodeId,
+        first: &Renewal,
+        more: &[Renewal],
+        timeout: Duration,
+    ) -> Result<pb::RenewResponse, PeerError> {
+        let request = wire::renewals_to_pb(first, more);
+        self.call(to, CallPriority::Urgent, timeout, async |mut client| {
+            client.renew(request).await
+        })
+        .await
+    }
+
     async fn send_releases(
         &self,
         to: NodeId,

@@ -141,6 +141,25 @@ fn pins() -> Vec<u8> {
     .encode_to_vec()
 }
 
+fn renewals() -> Vec<u8> {
+    let more = vec![pb::FurtherRenewal {
+        ip: "second".to_owned(),
+        token: Some(token()),
+        sequence: 4,
+        holding: false,
+    }];
+    pb::RenewRequest {
+        ip: "public".to_owned(),
+        node: 1,
+        incarnation: 2,
+        token: Some(token()),
+        sequence: 3,
+        holding: true,
+        more,
+    }
+    .encode_to_vec()
+}
+
 fn releases() -> Vec<u8> {
     let more = vec![pb::ReleasedToken {
         ip: "second".to_owned(),
@@ -184,6 +203,20 @@ proptest! {
         prop_assert_eq!(
             wire::sync_message(wire::sync_message_to_pb(call.clone())),
             Ok(call)
+        );
+    }
+
+    #[test]
+    fn fuzz_renewals(bytes in mutated(vec![renewals()])) {
+        let Some(all) = pb::RenewRequest::decode(&bytes[..])
+            .ok()
+            .and_then(|m| wire::renewals(m).ok())
+        else {
+            return Ok(());
+        };
+        prop_assert_eq!(
+            wire::renewals(wire::renewals_to_pb(&all[0], &all[1..])),
+            Ok(all)
         );
     }
 

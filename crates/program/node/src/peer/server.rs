@@ -4,6 +4,7 @@ use super::pb::{self, node_service_server::NodeService, node_service_server::Nod
 use super::report_wire;
 use super::{CertificateDeps, PeerClient, REMOVED, alarms, drill_wire, notifications, wire};
 use crate::tasks::{DrillCoordinator, Raft, SharedAlarmTracker};
+use futures_util::future::join_all;
 use tonic::{Request, Response, Status};
 use twinsite_cluster_tasks::{Connections, NodeRuntime, PeerRequestHandler, SyncError};
 use twinsite_consensus::grpc::PeerIdentityCache;
@@ -189,10 +190,18 @@ impl NodeService for NodePeerService {
         request: Request<pb::RenewRequest>,
     ) -> Result<Response<pb::RenewResponse>, Status> {
         self.check_sender(&request, request.get_ref().node)?;
-        let renewal = wire::renewal(request.into_inner())?;
+        let renewals = wire::renewals(request.into_inner())?.into_iter();
 
-        let answer = self.deps.request_handler.renew(renewal).await;
-        Ok(Response::new(wire::answer_to_pb(answer)))
+        // The controller gets all renewals at once, so that they share quorum rounds.
+        let answers = join_all(renewals.map(|it| self.deps.request_handler.renew(it))).await;
+        let mut responses: Vec<_> = answers.into_iter().map(wire::answer_to_pb).collect();
+
+        // A request has at least one renewal. The response to it carries those to the others.
+        let first = responses.remove(0);
+        Ok(Response::new(pb::RenewResponse {
+            more: responses,
+            ..first
+        }))
     }
 
     async fn release(

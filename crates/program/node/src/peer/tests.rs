@@ -18,7 +18,7 @@ use twinsite_cluster_tasks::{
 };
 use twinsite_consensus::grpc::{GrpcTransport, PeerTls};
 use twinsite_consensus::{Consensus, MemoryDisk, RaftOptions, TokioRuntime};
-use twinsite_controller::{Release, ReleaseSource, Renewal};
+use twinsite_controller::{Release, ReleaseSource, Renewal, RenewalAnswer};
 use twinsite_floating_ip::ConnectionTuple;
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
@@ -330,6 +330,21 @@ async fn only_members_may_call_and_only_as_themselves() {
         seq: 1,
         holding: true,
     };
+    // Each renewal of one call gets its own answer.
+    let several = [7, 8, 9].map(|seq| Renewal {
+        seq,
+        ..renewal.clone()
+    });
+    let answers = served
+        .peers_of(third)
+        .renew_all(first, &several, TIMEOUT)
+        .await;
+    let number = |answer| match answer {
+        RenewalAnswer::Granted { seq, .. } | RenewalAnswer::Refused { seq, .. } => seq,
+    };
+    let numbers: Vec<_> = answers.unwrap().into_iter().map(number).collect();
+    assert_eq!(numbers, [7, 8, 9]);
+
     let borrowed = served.peers_of(second).renew(first, renewal, TIMEOUT).await;
     assert!(
         is_refused(&borrowed, "belongs to another node"),

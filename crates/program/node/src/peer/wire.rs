@@ -93,26 +93,52 @@ pub(super) fn permit(
     }))
 }
 
-pub(super) fn renewal_to_pb(renewal: Renewal) -> pb::RenewRequest {
-    pb::RenewRequest {
+/// Converts a renewal, and `more` of the same node and incarnation.
+pub(super) fn renewals_to_pb(first: &Renewal, more: &[Renewal]) -> pb::RenewRequest {
+    let further = |renewal: &Renewal| pb::FurtherRenewal {
         ip: renewal.ip.to_string(),
-        node: renewal.node.0,
-        incarnation: renewal.incarnation.0,
         token: Some(token_to_pb(renewal.token)),
         sequence: renewal.seq,
         holding: renewal.holding,
+    };
+
+    pb::RenewRequest {
+        ip: first.ip.to_string(),
+        node: first.node.0,
+        incarnation: first.incarnation.0,
+        token: Some(token_to_pb(first.token)),
+        sequence: first.seq,
+        holding: first.holding,
+        more: more.iter().map(further).collect(),
     }
 }
 
-pub(super) fn renewal(message: pb::RenewRequest) -> Result<Renewal, MalformedMessage> {
-    Ok(Renewal {
-        ip: ip_name(message.ip)?,
-        node: NodeId(message.node),
-        incarnation: Incarnation(message.incarnation),
-        token: required_token(message.token)?,
-        seq: message.sequence,
+/// Returns at least one renewal.
+pub(super) fn renewals(message: pb::RenewRequest) -> Result<Vec<Renewal>, MalformedMessage> {
+    if message.more.len() > LIST_MAX {
+        return Err(MalformedMessage("a list is too long"));
+    }
+
+    let first = pb::FurtherRenewal {
+        ip: message.ip,
+        token: message.token,
+        sequence: message.sequence,
         holding: message.holding,
-    })
+    };
+    let convert = |renewal: pb::FurtherRenewal| {
+        Ok(Renewal {
+            ip: ip_name(renewal.ip)?,
+            node: NodeId(message.node),
+            incarnation: Incarnation(message.incarnation),
+            token: required_token(renewal.token)?,
+            seq: renewal.sequence,
+            holding: renewal.holding,
+        })
+    };
+    std::iter::once(first)
+        .chain(message.more)
+        .map(convert)
+        .collect()
 }
 
 pub(super) fn answer_to_pb(answer: RenewalAnswer) -> pb::RenewResponse {
@@ -121,6 +147,7 @@ pub(super) fn answer_to_pb(answer: RenewalAnswer) -> pb::RenewResponse {
             sequence: seq,
             lease_nanos: Some(nanos(lease)),
             refusal: pb::RenewRefusal::Unspecified.into(),
+            more: Vec::new(),
         },
         RenewalAnswer::Refused { seq, why } => {
             let refusal = match why {
@@ -136,12 +163,13 @@ pub(super) fn answer_to_pb(answer: RenewalAnswer) -> pb::RenewResponse {
                 sequence: seq,
                 lease_nanos: None,
                 refusal: refusal.into(),
+                more: Vec::new(),
             }
         }
     }
 }
 
-pub(super) fn answer(message: pb::RenewResponse) -> Result<RenewalAnswer, MalformedMessage> {
+pub(super) fn answer(message: &pb::RenewResponse) -> Result<RenewalAnswer, MalformedMessage> {
     if let Some(nanos) = message.lease_nanos {
         return Ok(RenewalAnswer::Granted {
             seq: message.sequence,

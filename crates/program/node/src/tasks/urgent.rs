@@ -25,6 +25,9 @@ use twinsite_scheduling::raise_thread_priority;
 
 /// Worker threads of each runtime.
 const THREADS: usize = 2;
+/// Idle time after which a thread for blocking work ends. The periodic checks use those threads in
+/// turn, so a longer time would keep dozens alive after one burst, each with its own heap.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Turns of the relay's tasks between two checks of its sockets and timers. In an overload, a turn
 /// takes milliseconds.
 const RELAY_EVENT_INTERVAL: u32 = 2;
@@ -36,6 +39,7 @@ pub(super) fn start_runtimes() -> Result<(Runtime, Runtime), NodeError> {
         builder
             .enable_all()
             .worker_threads(THREADS)
+            .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
             .thread_name(name)
             .on_thread_start(prepare_thread);
         builder.build().map_err(|source| NodeError::System {

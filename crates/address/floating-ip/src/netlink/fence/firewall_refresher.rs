@@ -130,43 +130,31 @@ impl FirewallRefresher {
     ///
     /// After the address is unblocked, the announcer makes their clients notice that those
     /// connections are gone.
-    pub(crate) fn start(
+    pub(crate) async fn start(
         place: InterfaceBinding,
         layers: Layers,
         earlier: EarlierConnections,
     ) -> io::Result<Self> {
-        let (address, firewall) = take_over(&place)?;
-        let (commands, receiver) = channel();
-        let shared = Arc::new(RefresherState::default());
-        // `InterfaceAddress` adds the address to the interface only while the address is protected.
-        // It also maintains `is_protected`, for threads that must not wait for its lock.
-        let interface_address =
-            InterfaceAddress::new(address, layers, Arc::clone(&shared.is_protected))?;
-        let link = interface_address.link_watch();
-        let interface_address = Arc::new(Mutex::new(interface_address));
-        let commands = Arc::new(commands);
-        let worker = Worker {
-            place,
-            layers,
-            earlier,
-            interface_address,
-            firewall,
-            shared: Arc::clone(&shared),
-            commands: Arc::downgrade(&commands),
-            holding: None,
-            membership: None,
-            announcing: None,
-            is_removed: true,
+        let (report_start, started) = oneshot::channel();
+
+        // The takeover waits for the kernel's lock over all interfaces. It runs on the new thread,
+        // because the caller's thread must keep renewing leases meanwhile.
+        let run = move || {
+            raise_thread_priority();
+            let (commands, receiver) = channel();
+            match Worker::start(place, layers, earlier, commands) {
+                Ok((worker, handle)) => {
+                    drop(report_start.send(Ok(handle)));
+                    worker.run(&receiver);
+                }
+                Err(error) => drop(report_start.send(Err(error))),
+            }
         };
         thread::Builder::new()
             .name("floating-ip".to_owned())
-            .spawn(move || worker.run(&receiver))?;
+            .spawn(run)?;
 
-        Ok(Self {
-            commands,
-            link,
-            shared,
-        })
+        started.await.map_err(|_| thread_exited())?
     }
 
     pub(crate) async fn prepare(&self, lease: Lease) -> io::Result<()> {
@@ -219,10 +207,15 @@ impl FirewallRefresher {
 
     async fn command(&self, command: impl FnOnce(ResultSender) -> WorkerCommand) -> io::Result<()> {
         let (done, answered) = oneshot::channel();
-        let gone = || io::Error::other("the thread that maintains the address has exited");
-        self.commands.send(command(done)).map_err(|_| gone())?;
-        answered.await.map_err(|_| gone())?
+        self.commands
+            .send(command(done))
+            .map_err(|_| thread_exited())?;
+        answered.await.map_err(|_| thread_exited())?
     }
+}
+
+fn thread_exited() -> io::Error {
+    io::Error::other("the thread that maintains the address has exited")
 }
 
 struct Worker {
@@ -260,9 +253,44 @@ impl Drop for ExitGuard {
 }
 
 impl Worker {
+    /// Takes the address over, and returns the worker with its handle.
+    fn start(
+        place: InterfaceBinding,
+        layers: Layers,
+        earlier: EarlierConnections,
+        commands: Sender<WorkerCommand>,
+    ) -> io::Result<(Self, FirewallRefresher)> {
+        let (address, firewall) = take_over(&place)?;
+        let shared = Arc::new(RefresherState::default());
+
+        // `InterfaceAddress` adds the address to the interface only while the address is protected.
+        // It also maintains `is_protected`, for threads that must not wait for its lock.
+        let interface_address =
+            InterfaceAddress::new(address, layers, Arc::clone(&shared.is_protected))?;
+
+        let handle = FirewallRefresher {
+            commands: Arc::new(commands),
+            link: interface_address.link_watch(),
+            shared: Arc::clone(&shared),
+        };
+        let worker = Self {
+            place,
+            layers,
+            earlier,
+            interface_address: Arc::new(Mutex::new(interface_address)),
+            firewall,
+            shared,
+            commands: Arc::downgrade(&handle.commands),
+            holding: None,
+            membership: None,
+            announcing: None,
+            is_removed: true,
+        };
+        Ok((worker, handle))
+    }
+
     fn run(mut self, commands: &Receiver<WorkerCommand>) {
         let _ended = ExitGuard(Arc::clone(&self.shared));
-        raise_thread_priority();
         loop {
             let command = if self.membership.is_none()
                 && let Some(holding) = &self.holding
@@ -661,7 +689,7 @@ fn refresh_lifetime(
             return;
         }
         let error = interface_address
-            .refresh()
+            .refresh_periodically()
             .err()
             .map(|error| error.to_string());
         shared.set_error(ErrorSource::Address, error, interface_address.ip());

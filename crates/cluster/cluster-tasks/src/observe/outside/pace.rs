@@ -8,9 +8,17 @@ const SILENCE_FACTOR: u32 = 4;
 /// Time for each address in a round of probes. Many addresses thus lengthen the round, and do not
 /// raise the load.
 const TIME_PER_ADDRESS: Duration = Duration::from_millis(20);
-/// Minimum time between the probes of two responding addresses. It delays the last step of 100
-/// moves by up to a second.
+/// Least average time between the probes of two responding addresses. It delays the last step of
+/// 100 moves by up to a second.
 const GAP: Duration = Duration::from_millis(10);
+
+/// Number of addresses from which the probes of responding ones start in batches. A batch wakes
+/// both hosts only once.
+const BATCHED_ADDRESSES_MIN: usize = 10;
+/// Least number of batches in an interval.
+const BATCHES_PER_INTERVAL: u32 = 8;
+/// Longest time between two batches. It limits a batch to ten probes.
+const BATCH_PERIOD_MAX: Duration = Duration::from_millis(100);
 
 /// The timing of the probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +32,8 @@ pub(super) struct ProbePace {
     pub(super) move_delay: Duration,
     /// [`GAP`], or zero if the probes are not spread.
     pub(super) gap: Duration,
+    /// Time between two batches of probes, or zero if each probe starts alone.
+    pub(super) batch_period: Duration,
     pub(super) timeout: Duration,
 }
 
@@ -51,6 +61,7 @@ impl ProbePace {
             silent_interval: interval / SILENCE_FACTOR,
             move_delay,
             gap,
+            batch_period: Duration::ZERO,
             timeout,
         }
     }
@@ -62,10 +73,18 @@ impl ProbePace {
         // The addresses move together, and the new owner first has to take them all.
         let move_delay = (round.saturating_sub(TIME_PER_ADDRESS) / 4).min(self.interval);
         let gap = if addresses > 1 { GAP } else { Duration::ZERO };
+
+        let interval = self.interval.max(round);
+        let batch_period = if addresses >= BATCHED_ADDRESSES_MIN {
+            (interval / BATCHES_PER_INTERVAL).min(BATCH_PERIOD_MAX)
+        } else {
+            Duration::ZERO
+        };
         Self {
-            interval: self.interval.max(round),
+            interval,
             move_delay,
             gap,
+            batch_period,
             ..self
         }
     }
@@ -89,6 +108,7 @@ mod tests {
                 interval,
                 move_delay,
                 gap: GAP,
+                batch_period: BATCH_PERIOD_MAX,
                 ..pace
             }
         );

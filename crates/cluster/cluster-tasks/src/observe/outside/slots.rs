@@ -38,6 +38,15 @@ impl ProbeSlots {
     }
 }
 
+/// Returns the time of the first batch at or after a slot. A `period` of zero means no batches.
+pub(super) fn batch_of(slot: BootTime, period: Duration) -> BootTime {
+    let batch = slot
+        .0
+        .as_nanos()
+        .checked_next_multiple_of(period.as_nanos());
+    batch.map_or(slot, |nanos| BootTime(Duration::from_nanos_u128(nanos)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -53,6 +62,16 @@ mod tests {
         let starts =
             [0, 0, 5, 100, 100].map(|due| slots.reserve(begin + ms(due), ms(10)).since(begin));
         assert_eq!(starts, [0, 10, 20, 100, 110].map(ms));
+    }
+
+    #[test]
+    fn a_slot_joins_the_next_batch() {
+        let batch = |slot, period| batch_of(BootTime(ms(slot)), ms(period)).0;
+        assert_eq!(
+            [1, 100, 101].map(|slot| batch(slot, 100)),
+            [100, 100, 200].map(ms)
+        );
+        assert_eq!(batch(7, 0), ms(7));
     }
 
     #[test]
