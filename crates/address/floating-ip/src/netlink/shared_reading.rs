@@ -1,7 +1,7 @@
 //! One recent reading of an interface, which its floating IPs share.
 //!
-//! Each address reads its interface whenever it refreshes its lifetime. That reading costs more than
-//! the refresh itself.
+//! Each address reads its interface whenever it refreshes its lifetime. That reading costs more
+//! than the refresh itself.
 
 use super::address::Interface;
 use super::kernel::socket::network_namespace;
