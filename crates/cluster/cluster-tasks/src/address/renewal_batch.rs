@@ -172,8 +172,8 @@ mod tests {
         RenewalAnswer::Granted { seq, lease: LEASE }
     }
 
-    /// Renews one address at each of these leaders at once. Checks that each answer belongs to its
-    /// renewal, and returns the number of round trips until it came.
+    /// Sends one renewal to each of these leaders concurrently. Checks that each answer belongs to
+    /// its renewal, and returns the number of round trips until it came.
     async fn round_trips(peers: &Leaders, leaders: &[NodeId]) -> Vec<Option<u128>> {
         let batch = RenewalBatch::default();
         let began = Instant::now();

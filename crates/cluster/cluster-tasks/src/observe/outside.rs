@@ -263,7 +263,7 @@ impl AddressProbe {
                 }
             }
 
-            // The probes of all answering addresses take turns, `gap` apart, because a burst would
+            // The probes of all answering addresses take turns, because one large burst would
             // compete with a takeover. A silent address skips that queue, to keep its faster pace.
             if !silent && !pace.gap.is_zero() {
                 wait_for_slot::<M>(&self.slots, pace).await;

@@ -192,7 +192,7 @@ impl NodeService for NodePeerService {
         self.check_sender(&request, request.get_ref().node)?;
         let renewals = wire::renewals(request.into_inner())?.into_iter();
 
-        // The controller gets all renewals at once, so that they share quorum rounds.
+        // The controller gets the renewals together, so that they share quorum rounds.
         let answers = join_all(renewals.map(|it| self.deps.request_handler.renew(it))).await;
         let mut responses: Vec<_> = answers.into_iter().map(wire::answer_to_pb).collect();
 

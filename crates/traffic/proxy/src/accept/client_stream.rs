@@ -15,8 +15,8 @@ pub(crate) fn socket_of(stream: &ClientStream) -> &ClientSocket {
     }
 }
 
-/// Whether a shutdown does more than the close of the socket. It sends the `close_notify` of TLS,
-/// and waits for a handover.
+/// Whether closing the socket cannot replace a shutdown. Only a shutdown sends the `close_notify`
+/// of TLS, and waits for a running handover.
 pub(crate) fn needs_shutdown(stream: &ClientStream) -> bool {
     match stream {
         Either::Left(io) => io.is_in_handover(),

@@ -180,7 +180,7 @@ impl ForwardedInfo {
         } else {
             Vec::new()
         };
-        // `Host` is usually the first header, so this search ends at once.
+        // `Host` is usually the first header, so this search is short.
         let sent_host = || headers.iter().find(|(name, _)| **name == header::HOST);
         let host = self.host.as_ref().or_else(|| Some(sent_host()?.1));
         if let Some(host) = host {

@@ -9,11 +9,11 @@ const SILENCE_FACTOR: u32 = 4;
 /// raise the load.
 const TIME_PER_ADDRESS: Duration = Duration::from_millis(20);
 /// Least average time between the probes of two responding addresses. It delays the last step of
-/// 100 moves by up to a second.
+/// 100 moves by about a second at most.
 const GAP: Duration = Duration::from_millis(10);
 
-/// Number of addresses from which the probes of responding ones start in batches. A batch wakes
-/// both hosts only once.
+/// Number of addresses from which the probes of responding ones start in batches. The probes of a
+/// batch share the wake-ups of both hosts.
 const BATCHED_ADDRESSES_MIN: usize = 10;
 /// Least number of batches in an interval.
 const BATCHES_PER_INTERVAL: u32 = 8;
