@@ -29,6 +29,15 @@ fn the_reload_of_a_distant_leader_closes_no_connection() {
     }
 }
 
+/// In these seeds a handover follows one whose clients have left. Their silence looks like a fault
+/// of the relay.
+#[test]
+fn a_handover_is_not_judged_by_the_connections_of_an_earlier_one() {
+    for seed in [83_000_023, 83_000_039] {
+        assert_eq!(Run::of(seed).execute().violation, None, "{seed}");
+    }
+}
+
 #[test]
 #[ignore = "takes 30 s"]
 fn a_failing_run_is_shrunk() {

@@ -229,7 +229,7 @@ pub(super) struct PathDelivery {
     /// Time at which a client first acknowledged data.
     delivered_at: Option<BootTime>,
     is_proven: bool,
-    /// The end at which packets were lost.
+    /// The end at which packets were lost, since the last handover began.
     pub(super) fault: Option<RelayEnd>,
 }
 
@@ -253,6 +253,14 @@ impl PathDelivery {
     pub(super) const fn record_break(&mut self, now: BootTime) {
         self.steady_since = now;
         self.unsent_since = None;
+    }
+
+    /// Discards the signs of a fault and of a working way, because other connections are about to
+    /// use the way. They must have their own time to answer.
+    pub(super) const fn record_handover(&mut self, now: BootTime) {
+        self.record_break(now);
+        self.delivered_at = None;
+        self.fault = None;
     }
 
     fn allows_probe(&mut self, now: BootTime) -> bool {

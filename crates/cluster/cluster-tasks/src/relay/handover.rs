@@ -219,9 +219,15 @@ impl Relay {
         sweep: &Sweep,
         ready: &watch::Sender<Readiness>,
     ) -> Result<std::convert::Infallible, HandoverError> {
-        // Earlier failures of links do not count. Binding no sockets opens the links, and shows
-        // that all targets relay before any connection is listed.
+        // Earlier failures of links and of packets do not count.
         self.0.refusals.lock().clear();
+        self.0
+            .keeper
+            .lock()
+            .forget_evidence(sweep.address, M::boot_now());
+
+        // Binding no sockets opens the links, and shows that all targets relay before any
+        // connection is listed.
         self.bind::<M>(sweep, Vec::new(), &sweep.targets).await?;
         let sockets = self.0.sockets.unbound(&sweep.ip);
         let interval =

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -706,48 +707,85 @@ fn a_client_whose_close_was_lost_is_reset_by_the_next_owner() {
     }
 }
 
-/// A client is heard, the address returns to the keeper's host, and no client is heard again.
-/// Returns whether a handover can then bind a new connection.
-fn binds_after_silence(end_connection: impl FnOnce(&mut Fixture)) -> bool {
+/// Returns a keeper whose only client was heard at second 0.
+fn heard_once() -> Fixture {
     let mut fixture = Fixture::new();
     fixture.request(ACK);
     fixture.exchange(0);
-    end_connection(&mut fixture);
+    fixture
+}
 
-    let keeper = &mut fixture.keeper;
-    let (local, _outbox) = keeper.connect(Peer::Local, None);
-    for second in 1..=6 {
+/// Lets the keeper's own host hold the address during these seconds. No client is heard.
+fn hold_in_silence(keeper: &mut Keeper, local: u64, seconds: RangeInclusive<u64>) {
+    for second in seconds {
         let status = Some(ForwarderStatus {
             held: [flow(1).address].into(),
             ..ForwarderStatus::default()
         });
-        keeper.receive(
-            local,
-            RelayMessage {
-                status,
-                ..RelayMessage::default()
-            },
-            at(second),
-            TIMEOUT,
-        );
+        let message = RelayMessage {
+            status,
+            ..RelayMessage::default()
+        };
+        keeper.receive(local, message, at(second), TIMEOUT);
         keeper.watch(at(second), TIMEOUT);
     }
+}
 
-    keeper.list(
-        flow(1).address,
-        false,
-        &[Arc::new(FakeSocket(true.into()))],
-        at(6),
-    );
-    keeper.bind(flow(1)).is_ok()
+/// Lists and binds a new connection, as a sweep does.
+fn bind_new(keeper: &mut Keeper, second: u64) -> io::Result<Arc<FakeSocket>> {
+    let socket = Arc::new(FakeSocket(true.into()));
+    let sockets = [Arc::clone(&socket) as _];
+    keeper.list(flow(1).address, false, &sockets, at(second));
+    keeper.bind(flow(1))?;
+    Ok(socket)
+}
+
+/// Returns whether a sweep can bind a new connection after a long silence.
+fn binds_after_silence(end_connection: impl FnOnce(&mut Fixture)) -> bool {
+    let mut fixture = heard_once();
+    end_connection(&mut fixture);
+
+    let keeper = &mut fixture.keeper;
+    let (local, _outbox) = keeper.connect(Peer::Local, None);
+    hold_in_silence(keeper, local, 1..=6);
+    bind_new(keeper, 6).is_ok()
 }
 
 #[test]
-fn the_silence_of_ended_connections_does_not_stop_the_next_handover() {
+fn the_silence_of_ended_connections_blames_no_host() {
     assert!(binds_after_silence(|fixture| fixture.reply(FIN, 0)));
     assert!(binds_after_silence(|fixture| fixture.socket.abort()));
     assert!(
         !binds_after_silence(|_| {}),
         "the silence of an open connection shows a fault"
     );
+}
+
+#[test]
+fn the_connections_of_a_new_handover_have_their_own_time_to_answer() {
+    let mut fixture = heard_once();
+    fixture.socket.abort();
+    let keeper = &mut fixture.keeper;
+    let (local, _outbox) = keeper.connect(Peer::Local, None);
+    hold_in_silence(keeper, local, 1..=5);
+
+    keeper.forget_evidence(flow(1).address, at(5));
+    let socket = bind_new(keeper, 5).unwrap();
+    hold_in_silence(keeper, local, 6..=9);
+    assert!(socket.is_open());
+
+    hold_in_silence(keeper, local, 10..=10);
+    assert!(!socket.is_open(), "their own silence still shows a fault");
+}
+
+#[test]
+fn a_fault_stops_only_the_handover_that_showed_it() {
+    let mut fixture = heard_once();
+    let keeper = &mut fixture.keeper;
+    let (local, _outbox) = keeper.connect(Peer::Local, None);
+    hold_in_silence(keeper, local, 1..=6);
+    assert!(bind_new(keeper, 6).is_err());
+
+    keeper.forget_evidence(flow(1).address, at(7));
+    assert!(bind_new(keeper, 7).is_ok());
 }

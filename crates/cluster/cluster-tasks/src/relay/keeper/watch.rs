@@ -95,6 +95,14 @@ impl Keeper {
         own.any(|(_, kept)| kept.state == FlowState::Bound && kept.socket.is_open())
     }
 
+    /// Makes a new handover independent of the earlier ones. The silence of their connections must
+    /// not abort its own, and a fault that they showed may have been repaired.
+    pub(in crate::relay) fn forget_evidence(&mut self, address: IpAddr, now: BootTime) {
+        if let Some(path) = self.paths.get_mut(&address) {
+            path.delivery.record_handover(now);
+        }
+    }
+
     /// Asks some clients for a sign of life, so that a silence after the move is evidence.
     pub(in crate::relay) fn probe_before_move(&mut self, address: IpAddr, now: BootTime) {
         self.probe(address, SAMPLE, now);
