@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use twinsite_api::v1::r#move::To;
 use twinsite_api::{Client, WatchMessage, convert, v1};
 use twinsite_model::{
@@ -16,8 +16,8 @@ use twinsite_model::{
 
 /// Maximum number of events queued for the drill.
 const QUEUE: usize = 4_096;
-/// Timeout for each stored change that a node sends.
-const REPLAY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a replay of stored changes. It allows the watch to go on at another node.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The cluster's API, as drills use it.
 #[derive(Clone)]
@@ -211,6 +211,40 @@ impl DrillApi {
     }
 }
 
+/// Reads the changes of a watch up to the revision `last`. Fails if any of them is missing.
+async fn replay_until(
+    messages: &mut mpsc::Receiver<WatchMessage>,
+    last: Revision,
+) -> Result<Vec<WatchMessage>, ClusterApiError> {
+    let deadline = Instant::now() + REPLAY_TIMEOUT;
+    let mut changes = Vec::new();
+    loop {
+        let Ok(Some(message)) = timeout_at(deadline, messages.recv()).await else {
+            return Err(permanent_error(format!(
+                "no node sent the changes up to revision {last}"
+            )));
+        };
+
+        let reached = match message {
+            WatchMessage::Change { revision, .. } => {
+                changes.push(message);
+                revision
+            }
+            WatchMessage::Bookmark(revision) => revision,
+            // The watch continues at another node.
+            WatchMessage::NoQuorum => continue,
+            WatchMessage::Snapshot(_) => {
+                return Err(permanent_error(
+                    "the nodes no longer have these changes".to_owned(),
+                ));
+            }
+        };
+        if reached >= last {
+            return Ok(changes);
+        }
+    }
+}
+
 fn refused(error: twinsite_api::ApiError) -> ClusterApiError {
     let forbidden = error.reason == twinsite_api::ErrorReason::RuleForbids;
     let no_candidate = error.reason == twinsite_api::ErrorReason::NoCandidate;
@@ -273,17 +307,11 @@ impl ClusterApi for DrillApi {
         Box::pin(async move {
             let mut messages = self.client.watch(Some(after)).await.map_err(refused)?;
 
-            // A node sends its stored changes first, so any other message marks their end.
-            let mut events = Vec::new();
-            while let Ok(Some(message)) = timeout(REPLAY_TIMEOUT, messages.recv()).await
-                && let WatchMessage::Change { revision, .. } = message
-            {
-                events.extend(self.events_of(message));
-                if revision >= last {
-                    break;
-                }
-            }
-            Ok(events)
+            let changes = replay_until(&mut messages, last).await?;
+            let events = changes
+                .into_iter()
+                .flat_map(|change| self.events_of(change));
+            Ok(events.collect())
         })
     }
 
@@ -413,5 +441,47 @@ impl LiveCluster for DrillApi {
                 .map(drop)
                 .map_err(refused)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_model::WallTime;
+
+    fn change(revision: u64) -> WatchMessage {
+        WatchMessage::Change {
+            revision: Revision(revision),
+            at: WallTime(0),
+            events: Vec::new(),
+        }
+    }
+
+    /// Returns the number of changes up to revision 3, from a watch that then falls silent.
+    async fn replay(messages: Vec<WatchMessage>) -> Option<usize> {
+        let (sender, mut receiver) = mpsc::channel(QUEUE);
+        for message in messages {
+            sender.send(message).await.unwrap();
+        }
+        let changes = replay_until(&mut receiver, Revision(3)).await;
+        Some(changes.ok()?.len())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replay_waits_for_a_lagging_node() {
+        let lagging = WatchMessage::Bookmark(Revision(2));
+        let messages = vec![change(2), lagging, WatchMessage::NoQuorum, change(3)];
+        assert_eq!(replay(messages).await, Some(2));
+
+        let complete = WatchMessage::Bookmark(Revision(3));
+        assert_eq!(replay(vec![change(2), complete]).await, Some(1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_incomplete_replay_is_an_error() {
+        assert_eq!(replay(vec![change(2)]).await, None);
+
+        let snapshot = WatchMessage::Snapshot(Box::default());
+        assert_eq!(replay(vec![snapshot, change(3)]).await, None);
     }
 }

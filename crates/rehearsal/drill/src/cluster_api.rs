@@ -78,6 +78,7 @@ pub trait ClusterApi: Send + Sync {
     fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<DrillEvent>, ClusterApiError>>;
 
     /// Returns the changes after the revision `after`, up to and including the revision `last`.
+    /// Fails if any of them is missing.
     fn events_between(
         &self,
         after: Revision,

@@ -4,7 +4,7 @@ use super::EngineError;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
-use twinsite_drill::cluster_api::{ClusterApi, ClusterStatus, DrillEvent};
+use twinsite_drill::cluster_api::{ClusterApi, ClusterApiError, ClusterStatus, DrillEvent};
 
 /// The changes of the cluster since the run began.
 #[derive(Debug)]
@@ -37,23 +37,22 @@ impl Journal {
 
     /// Returns the changes of a run that began with the status `before`, at least up to `after`.
     /// The watched node may be cut off, and the watch notices that only after some seconds.
+    /// Fails if the missed changes cannot be read, such as from a node that has restarted.
     pub(super) async fn items_until(
         &self,
         api: &dyn ClusterApi,
         before: &ClusterStatus,
         after: &ClusterStatus,
-    ) -> Vec<DrillEvent> {
+    ) -> Result<Vec<DrillEvent>, ClusterApiError> {
         let mut items = self.items();
         let received = items.last().map_or(before.revision, |item| item.revision);
 
         // The revisions of two generations are not comparable.
         let is_behind = after.generation == before.generation && received < after.revision;
         if is_behind {
-            // A node that has restarted may no longer have these changes.
-            let missed = api.events_between(received, after.revision).await;
-            items.extend(missed.unwrap_or_default());
+            items.extend(api.events_between(received, after.revision).await?);
         }
-        items
+        Ok(items)
     }
 }
 

@@ -109,14 +109,7 @@ impl Run<'_> {
         self.pause(self.scenario.observe.hold.0).await;
         let observed_at = Instant::now();
         let after = self.status().await;
-        let mut events = match &after {
-            Some(after) => {
-                self.journal
-                    .items_until(self.api, &self.before, after)
-                    .await
-            }
-            None => self.journal.items(),
-        };
+        let mut events = self.events_until(after.as_ref()).await;
         let aborted = self.is_aborted();
         if aborted {
             self.record_action("aborted".to_owned());
@@ -423,6 +416,20 @@ impl Run<'_> {
             store.close();
         }
         self.backend.rebuild().await.map_err(EngineError::from)
+    }
+
+    /// Returns the run's events. Missing ones fail the run, because they may include a move.
+    async fn events_until(&mut self, after: Option<&ClusterStatus>) -> Vec<DrillEvent> {
+        let Some(after) = after else {
+            return self.journal.items();
+        };
+
+        let events = self.journal.items_until(self.api, &self.before, after);
+        events.await.unwrap_or_else(|error| {
+            self.broken
+                .push(format!("cannot count the cluster's moves: {error}"));
+            self.journal.items()
+        })
     }
 
     fn check_outcome(

@@ -8,6 +8,7 @@ mod fake;
 use super::*;
 use crate::process::LoopbackBlock;
 use fake::{FakeCluster, Fence};
+use std::sync::atomic::Ordering;
 use twinsite_test_support::time_limit;
 
 fn scenario(rest: &str) -> Scenario {
@@ -24,9 +25,14 @@ const OWNER_KILLED: &str = "[[step]]\ndo.kill = { nodes = \"owner\" }\n\
                             [expect]\nowner = \"at-other-site\"\nmoves_max = 1\n";
 
 async fn drill(fence: Fence, rest: &str) -> DrillReport {
+    drill_with(fence, rest, |_| ()).await
+}
+
+async fn drill_with(fence: Fence, rest: &str, prepare: impl FnOnce(&FakeCluster)) -> DrillReport {
     let block = LoopbackBlock::claim().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let mut fake = FakeCluster::start(fence, folder.path().to_owned(), &block).await;
+    prepare(&fake);
     let api = fake.clone();
     Box::pin(run(
         &scenario(rest),
@@ -108,6 +114,17 @@ async fn a_broken_fence_is_seen_from_outside() {
     assert!(report.audit.dual_answer_ms > 100, "{:?}", report.audit);
     let evidence = report.audit.evidence.join("\n");
     assert!(evidence.contains("gra-1 answered under 1.1"), "{evidence}");
+}
+
+#[tokio::test]
+async fn a_move_that_the_watch_has_missed_does_not_pass_as_no_move() {
+    let cut_watch = |fake: &FakeCluster| fake.0.is_watch_cut.store(true, Ordering::Relaxed);
+    let rest = OWNER_KILLED.replace("moves_max = 1", "moves_max = 0");
+    let report = drill_with(Fence::Works, &rest, cut_watch).await;
+    assert_eq!(
+        report.broken,
+        ["run 1: cannot count the cluster's moves: this node no longer has the changes"]
+    );
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -47,6 +48,8 @@ pub(super) struct FakeState {
     instances: Mutex<Vec<AbortHandle>>,
     running: Mutex<BTreeSet<ProcessName>>,
     watchers: Mutex<Vec<mpsc::Sender<DrillEvent>>>,
+    /// Whether the watches miss all changes, as at a node that is cut off.
+    pub(super) is_watch_cut: AtomicBool,
     spec: Mutex<ClusterSpec>,
     /// The value of `failovers_max` in each applied specification.
     pub(super) applied: Mutex<Vec<u32>>,
@@ -102,6 +105,7 @@ impl FakeCluster {
             instances: Mutex::default(),
             running: Mutex::default(),
             watchers: Mutex::default(),
+            is_watch_cut: AtomicBool::new(false),
         }));
         *fake.0.running.lock() = fake.processes().into_iter().collect();
         fake.announce();
@@ -154,12 +158,21 @@ impl FakeCluster {
         *self.0.serving.lock() = Some((task.abort_handle(), connections));
     }
 
+    /// Returns the revision of the state, which is the number of its owners so far.
+    fn revision(&self) -> Revision {
+        Revision(self.0.owner.lock().1.epoch.0)
+    }
+
     fn change(&self, event: Event) {
+        if self.0.is_watch_cut.load(Ordering::Relaxed) {
+            return;
+        }
+
         let since = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap();
         let item = DrillEvent {
-            revision: Revision(1),
+            revision: self.revision(),
             at: WallTime(since.as_millis() as u64),
             event,
         };
@@ -423,8 +436,9 @@ impl ClusterApi for FakeCluster {
         Box::pin(async move {
             let layout = &self.0.layout;
             let healthy = |name: &UpstreamName| (name.clone(), Health::Healthy);
+            let revision = self.revision();
             Ok(ClusterStatus {
-                revision: Revision(1),
+                revision,
                 generation: Generation(1),
                 leader: Some(layout.nodes[4].name.clone()),
                 owner: Some(self.0.owner.lock().clone()),
@@ -453,7 +467,13 @@ impl ClusterApi for FakeCluster {
         _: Revision,
         _: Revision,
     ) -> BoxFuture<'_, Result<Vec<DrillEvent>, ClusterApiError>> {
-        panic!("the watch of this fake never lags")
+        let compacted = ClusterApiError {
+            message: "this node no longer has the changes".to_owned(),
+            retryable: false,
+            forbidden: false,
+            no_candidate: false,
+        };
+        Box::pin(async { Err(compacted) })
     }
 
     fn switchover<'a>(&'a self, _: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
