@@ -79,7 +79,13 @@ async fn region_is_refused_for_distant_sites_and_applied_for_near_ones() {
                 .is_some_and(|it| it.contains("round trip"))
     };
     set_delay(&lab, Duration::from_millis(120));
-    wait_for_measurements(&lab, "the distance", is_too_far);
+    // A node that has just started reports the distance after two pings, but remembers it only
+    // after five.
+    wait_for_measurements(&lab, "the distance", |measured| {
+        let mut nodes = measured["nodes"].as_array().into_iter().flatten();
+        let is_remembered = nodes.any(|node| node["worst_round_trip_ms"].as_f64() > Some(75.0));
+        is_remembered && is_too_far(measured)
+    });
     for option in ["--yes", "--force"] {
         let refused = apply(&lab, Profile::Region, option);
         assert!(

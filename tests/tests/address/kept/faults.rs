@@ -9,7 +9,6 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 use twinsite_lab::layout::{HTTP_PORT, HTTPS_PORT, PEER_PORT};
-use twinsite_model::spec::{HumanDuration, from_toml};
 use twinsite_tests::{in_namespace, owner, time_limit, wait_until};
 
 /// The time of the liveness rule with `wan`.
@@ -333,12 +332,7 @@ fn a_client_that_reads_nothing_or_sleeps_keeps_its_connection() {
         return;
     };
 
-    let mut spec = from_toml(&fixture.lab.ask(&["spec", "show"]).assert_success().out).unwrap();
-    spec.routes
-        .iter_mut()
-        .for_each(|route| route.body_idle_timeout = HumanDuration(2 * SOON));
-    fixture.lab.apply(&spec);
-    fixture.settle();
+    fixture.set_body_idle_timeout(2 * SOON);
 
     let mut download = unread_download(&fixture);
     fixture.switch_to("sbg-1");

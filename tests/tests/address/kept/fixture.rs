@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use twinsite_lab::layout::{HTTP_PORT, HTTPS_PORT};
 use twinsite_model::ClusterSpec;
-use twinsite_model::spec::{ProviderKind, ServerName, from_toml};
+use twinsite_model::spec::{HumanDuration, ProviderKind, ServerName, from_toml};
 use twinsite_tests::{CommandOutput, PersistentLab, in_namespace, owner, retry, run, run_command};
 
 pub(super) const SOON: Duration = Duration::from_secs(60);
@@ -138,6 +138,16 @@ impl Fixture {
                 && ip["failover"]["possible"] == true
                 && status["nodes"].as_array().unwrap().iter().all(is_up)
         })
+    }
+
+    /// Replaces the lab's `body_idle_timeout` in all routes.
+    pub(super) fn set_body_idle_timeout(&self, timeout: Duration) {
+        let mut spec = from_toml(&self.lab.ask(&["spec", "show"]).assert_success().out).unwrap();
+        for route in &mut spec.routes {
+            route.body_idle_timeout = HumanDuration(timeout);
+        }
+        self.lab.apply(&spec);
+        self.settle();
     }
 
     /// Adds a usual stateful firewall with a strict reverse path filter. It has no rule for the
