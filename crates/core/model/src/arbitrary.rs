@@ -605,12 +605,7 @@ fn ticket_key() -> impl Strategy<Value = TicketKey> {
 
 fn earlier_spec() -> impl Strategy<Value = EarlierSpec> {
     (any::<u64>(), wall(), text(), spec()).prop_map(|(revision, until, replaced_by, spec)| {
-        EarlierSpec {
-            revision: Revision(revision),
-            until,
-            replaced_by,
-            spec,
-        }
+        EarlierSpec::new(Revision(revision), until, replaced_by, spec)
     })
 }
 

@@ -26,7 +26,9 @@ use crate::ids::{
 use crate::operation::{Operation, Outcome, Reason};
 use crate::redis::RedisState;
 use crate::request::{RequestId, StateObject};
-use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, ResolvedAddresses, UpstreamSpec};
+use crate::spec::{
+    AnnounceMode, ClusterSpec, FloatingIpSpec, ResolvedAddresses, UpstreamSpec, to_json,
+};
 use crate::state::outage::OutageLog;
 use crate::state::trial::Trial;
 use crate::time::WallTime;
@@ -172,6 +174,26 @@ pub struct EarlierSpec {
     /// The caller that applied the replacement.
     pub replaced_by: String,
     pub spec: Arc<ClusterSpec>,
+    /// The size of `spec` as JSON. Each change sums up the history's sizes on the threads that
+    /// renew the leases, so they are computed only once.
+    pub(crate) json_bytes: usize,
+}
+
+impl EarlierSpec {
+    pub(crate) fn new(
+        revision: Revision,
+        until: WallTime,
+        replaced_by: String,
+        spec: Arc<ClusterSpec>,
+    ) -> Self {
+        Self {
+            revision,
+            until,
+            replaced_by,
+            json_bytes: to_json(&*spec).len(),
+            spec,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use crate::event::Event;
 use crate::format::Format;
 use crate::ids::{FloatingIpName, NodeId, Revision};
 use crate::redis::RedisState;
-use crate::spec::{ClusterSpec, FloatingIpSpec, NODES_BEFORE_SCALE, NodeSpec, to_json, validate};
+use crate::spec::{ClusterSpec, FloatingIpSpec, NODES_BEFORE_SCALE, NodeSpec, validate};
 use crate::state::failures::FailedOwners;
 use crate::state::shared_map::retain;
 use crate::state::ticket_keys::{self, TicketKey, TicketSecret};
@@ -106,15 +106,10 @@ impl State {
             return;
         };
 
-        self.earlier_specs.push_back(EarlierSpec {
-            revision: self.spec_revision,
-            until: self.wall,
-            replaced_by: replaced_by.to_owned(),
-            spec,
-        });
+        let earlier = EarlierSpec::new(self.spec_revision, self.wall, replaced_by.to_owned(), spec);
+        self.earlier_specs.push_back(earlier);
 
-        let bytes = |earlier: &EarlierSpec| to_json(&*earlier.spec).len();
-        let mut sum: usize = self.earlier_specs.iter().map(bytes).sum();
+        let mut sum: usize = self.earlier_specs.iter().map(|it| it.json_bytes).sum();
         // The newest one stays at any size, so that a rollback is possible. Older formats drop it.
         let kept_min = usize::from(self.format >= Format::SCALE);
         while self.earlier_specs.len() > EARLIER_SPECS_MAX
@@ -123,7 +118,7 @@ impl State {
             let Some(oldest) = self.earlier_specs.pop_front() else {
                 return;
             };
-            sum -= bytes(&oldest);
+            sum -= oldest.json_bytes;
         }
     }
 

@@ -615,12 +615,12 @@ fn write_earlier_spec(earlier: &EarlierSpec) -> wire::SnapshotEarlierSpec {
 }
 
 fn read_earlier_spec(earlier: wire::SnapshotEarlierSpec) -> Result<EarlierSpec, DecodeError> {
-    Ok(EarlierSpec {
-        revision: Revision(earlier.revision),
-        until: WallTime(earlier.until_ms),
-        replaced_by: earlier.replaced_by,
-        spec: spec::read(&required(earlier.spec, "spec")?)?,
-    })
+    Ok(EarlierSpec::new(
+        Revision(earlier.revision),
+        WallTime(earlier.until_ms),
+        earlier.replaced_by,
+        spec::read(&required(earlier.spec, "spec")?)?,
+    ))
 }
 
 fn write_pin((room, pin): (&RoomKey, &Pin)) -> wire::SnapshotPin {

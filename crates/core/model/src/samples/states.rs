@@ -291,12 +291,12 @@ pub(crate) fn state_with_edge() -> State {
         since: WallTime(since),
     };
     state.ticket_keys = VecDeque::from([key(1, 1_799_950_000_000), key(2, 1_800_000_000_000)]);
-    state.earlier_specs.push_back(EarlierSpec {
-        revision: Revision(17),
-        until: WallTime(1_800_000_000_100),
-        replaced_by: "operator anna".to_owned(),
-        spec: Arc::new(spec()),
-    });
+    state.earlier_specs.push_back(EarlierSpec::new(
+        Revision(17),
+        WallTime(1_800_000_000_100),
+        "operator anna".to_owned(),
+        Arc::new(spec()),
+    ));
     state
 }
 
