@@ -38,6 +38,12 @@ fn a_handover_is_not_judged_by_the_connections_of_an_earlier_one() {
     }
 }
 
+/// The leader loses half of its packets. It gets one report of the owner, but no renewal.
+#[test]
+fn a_lossy_leader_leaves_a_routed_address_at_its_owner() {
+    assert_eq!(Run::of(7_000_404).execute().violation, None);
+}
+
 #[test]
 #[ignore = "takes 30 s"]
 fn a_failing_run_is_shrunk() {

@@ -111,6 +111,8 @@ pub(crate) struct Cluster {
     pub(crate) unprobed: BTreeSet<NodeId>,
     /// Nodes that can send but not receive.
     pub(crate) deaf: BTreeSet<NodeId>,
+    /// Whether all renewals are lost, while the reports arrive.
+    pub(crate) loses_renewals: bool,
     /// Nodes at which external clients cannot reach the address.
     pub(crate) unreachable: BTreeSet<NodeId>,
     /// Port of the owner at which clients keep arriving. Observers of an unreachable owner find
@@ -238,6 +240,7 @@ impl Cluster {
             emptied: BTreeSet::new(),
             unprobed: BTreeSet::new(),
             deaf: BTreeSet::new(),
+            loses_renewals: false,
             unreachable: BTreeSet::new(),
             client_port: None,
             expired: BTreeSet::new(),
@@ -426,6 +429,10 @@ impl Cluster {
 
     /// Sends a renewal or a release from every live owner.
     fn send_renewals(&mut self) {
+        if self.loses_renewals {
+            return;
+        }
+
         let mut owners = self.core.owners();
         owners.retain(|(_, owner)| self.acts(owner));
         for (ip, owner) in owners {

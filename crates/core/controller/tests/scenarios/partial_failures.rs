@@ -456,3 +456,30 @@ fn the_headline_is_good_only_on_evidence_from_outside() {
     cluster.run(SECOND);
     assert_eq!(headline(&cluster), Headline::Ready);
 }
+
+/// Returns the time until the move of an address whose owner reports, but no longer renews.
+fn time_to_move_without_renewals(mut cluster: Cluster) -> Duration {
+    cluster.loses_renewals = true;
+    cluster.run_until("the move", |cluster| cluster.running().is_some())
+}
+
+#[test]
+fn only_a_routed_address_waits_for_an_owner_that_reports_without_a_lease() {
+    let delay = routed().core.state.spec.unwrap().timing().detection_time();
+    let shared = time_to_move_without_renewals(cluster(|_| {}));
+    let routed = time_to_move_without_renewals(routed());
+
+    assert!(shared < delay, "{shared:?}");
+    assert_eq!(routed, shared + delay);
+}
+
+#[test]
+fn a_routed_address_stays_if_the_renewals_of_its_owner_resume() {
+    let mut cluster = routed();
+    let owner = cluster.owner();
+    cluster.loses_renewals = true;
+    cluster.run(2 * cluster.wait());
+    cluster.loses_renewals = false;
+    cluster.run(Duration::from_secs(20));
+    assert_eq!(cluster.owner(), owner);
+}

@@ -6,6 +6,7 @@ use crate::evidence::view::View;
 use crate::moves::difference::{self, Difference};
 use crate::moves::owner_state::{self, OwnerState};
 use crate::moves::rules::{self};
+use crate::report::report_interval;
 use std::time::Duration;
 use twinsite_model::released_text;
 use twinsite_model::spec::{Failback, FloatingIpSpec};
@@ -72,9 +73,10 @@ pub(super) fn move_need(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Own
     };
 
     let silent_at = match owner_state::of(view, ip, owner) {
-        OwnerState::Gone(loss) => {
-            return MoveNeed::Now(Cause::unserved(loss.reason, loss.evidence));
-        }
+        OwnerState::Gone(loss) => match serves_without_lease(view, ip, owner, loss.reason) {
+            Some(until) => until,
+            None => return MoveNeed::Now(Cause::unserved(loss.reason, loss.evidence)),
+        },
         OwnerState::Alive { silent_at } => silent_at,
     };
 
@@ -89,6 +91,26 @@ pub(super) fn move_need(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Own
         Some((_, since)) => MoveNeed::NotBefore(silent_at.min(*since + unattached_limit(view))),
         None => MoveNeed::NotBefore(silent_at),
     }
+}
+
+/// Returns the time of the next check, if the owner of a routed address has lost its lease but
+/// still reports. Its host serves without a lease. The leader may be the one that loses packets, so
+/// it gets the time to find that out and to give way.
+fn serves_without_lease(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    owner: &Owner,
+    reason: Reason,
+) -> Option<BootTime> {
+    let has_only_lost_its_lease =
+        reason == Reason::OwnerSilent && !owner.revoked && view.contact(owner.node).is_heard();
+    if !ip.provider.is_routed() || !has_only_lost_its_lease {
+        return None;
+    }
+
+    let deadline = view.silent_at(&ip.name, owner) + view.timing.detection_time();
+    let next_report = view.now + report_interval(view.timing);
+    (view.now < deadline).then(|| deadline.min(next_report))
 }
 
 /// Time for which an owner may have a lease without holding the address before it is replaced.
