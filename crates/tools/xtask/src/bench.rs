@@ -32,9 +32,10 @@ pub struct BenchArguments {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum BuildProfile {
-    /// The ordinary optimised build
+    /// The program that `cargo xtask package` and `cargo install` give. Its complete results
+    /// replace those in crates/tools/bench/results
     Release,
-    /// The published program, whose complete results replace those in crates/tools/bench/results
+    /// The program with link-time and profile-guided optimisation
     Dist,
 }
 
@@ -65,9 +66,13 @@ impl BuildProfile {
         Ok(command)
     }
 
-    /// Updates the manual, which has figures only of the published program.
+    /// Updates the manual, which has figures only of the program that its guides install.
     fn publish(self, update: impl FnOnce() -> Result<(), TaskError>) -> Result<(), TaskError> {
-        if self == Self::Dist { update() } else { Ok(()) }
+        if self == Self::Release {
+            update()
+        } else {
+            Ok(())
+        }
     }
 }
 
