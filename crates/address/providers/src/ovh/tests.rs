@@ -5,7 +5,7 @@ use super::*;
 use crate::servers::destination;
 use crate::strict_server::{MockResponse, RecordedRequest, StrictServer, json_response};
 use serde_json::{Value, json};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use twinsite_floating_ip::boot_now;
 use twinsite_model::{Incarnation, Token, WallTime};
 
@@ -36,18 +36,13 @@ struct MockApi {
     tasks: Mutex<Vec<(u64, &'static str)>>,
     /// Responses that override the usual ones, the next one last.
     instead: Mutex<Vec<MockResponse>>,
-    /// Whether the server's clock has jumped ahead.
-    is_ahead: AtomicBool,
+    /// The minutes by which the server's clock has jumped ahead.
+    minutes_ahead: AtomicU32,
 }
 
 impl MockApi {
     fn answer(&self, request: &RecordedRequest) -> MockResponse {
-        let time = NOW
-            + if self.is_ahead.load(Ordering::Relaxed) {
-                3_600
-            } else {
-                0
-            };
+        let time = NOW + 60 * u64::from(self.minutes_ahead.load(Ordering::Relaxed));
         if request.path == "/1.0/auth/time" {
             return json_response(200, &json!(time));
         }
@@ -437,12 +432,13 @@ async fn retry_after_pauses_every_kind_of_request() {
 }
 
 #[tokio::test]
-async fn a_task_that_hangs_for_five_minutes_is_over() {
+async fn a_task_that_hangs_for_ten_minutes_is_over() {
     let set = fixture().await;
     *set.contract.tasks.lock() = vec![(2, "doing")];
-    assert!(set.api.routing().await.unwrap().busy);
-    set.contract.is_ahead.store(true, Ordering::Relaxed);
-    assert!(!set.api.routing().await.unwrap().busy);
+    for (minutes, is_busy) in [(0, true), (6, true), (12, false)] {
+        set.contract.minutes_ahead.store(minutes, Ordering::Relaxed);
+        assert_eq!(set.api.routing().await.unwrap().busy, is_busy, "{minutes}");
+    }
 }
 
 #[tokio::test]
@@ -489,7 +485,7 @@ async fn routine_reads_leave_a_reserve_for_a_move() {
 async fn a_rejected_timestamp_refetches_the_server_time() {
     let set = fixture().await;
     set.api.routing().await.unwrap();
-    set.contract.is_ahead.store(true, Ordering::Relaxed);
+    set.contract.minutes_ahead.store(60, Ordering::Relaxed);
     assert!(set.api.routing().await.is_ok());
 
     let times = set
@@ -500,7 +496,7 @@ async fn a_rejected_timestamp_refetches_the_server_time() {
         .count();
     assert_eq!(times, 2);
 
-    set.contract.is_ahead.store(false, Ordering::Relaxed);
+    set.contract.minutes_ahead.store(0, Ordering::Relaxed);
     let refused = set.api.route(&provider_call(2), soon()).await;
     assert!(
         matches!(&refused, Err(RoutedError::Refused(why)) if why.contains("QUERY_TIME_OUT")),
