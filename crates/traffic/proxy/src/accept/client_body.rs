@@ -103,7 +103,8 @@ impl From<&BodyError> for RequestError {
         match error {
             BodyError::TooLarge(_) => Self::TooLarge,
             BodyError::Malformed => Self::MalformedBody,
-            BodyError::Silent(_) | BodyError::Slow | BodyError::Broken(_) => Self::Unfinished,
+            BodyError::Silent(_) | BodyError::Slow => Self::Unfinished,
+            BodyError::Broken(_) => Self::Abandoned,
         }
     }
 }

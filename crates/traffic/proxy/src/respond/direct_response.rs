@@ -40,6 +40,9 @@ pub(crate) enum RequestError {
     TooLarge,
     #[error("the rest of the body did not come")]
     Unfinished,
+    /// The client has closed its connection or its stream during an upload.
+    #[error("the rest of the body did not come")]
+    Abandoned,
     #[error("no upstream is available")]
     NoUpstream,
     #[error("this room's server does not respond; try again in a moment")]
@@ -80,7 +83,7 @@ impl RequestError {
             Self::TooCostly => StatusCode::URI_TOO_LONG,
             Self::TooManyPasswords => StatusCode::TOO_MANY_REQUESTS,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::Unfinished => StatusCode::REQUEST_TIMEOUT,
+            Self::Unfinished | Self::Abandoned => StatusCode::REQUEST_TIMEOUT,
             // Not 429, because the limit is the node's and other clients may have used it up.
             Self::NoUpstream
             | Self::NodeFull
@@ -95,6 +98,12 @@ impl RequestError {
 
     /// Counts the error, if a limit or a timeout of the proxy has caused it.
     pub(crate) fn record(&self, client: std::net::IpAddr) {
+        if let Some(guard) = self.guard() {
+            guard.record(Some(client));
+        }
+    }
+
+    const fn guard(&self) -> Option<Guard> {
         let guard = match self {
             Self::NodeFull => Guard::NodeFull,
             Self::HeadTooLarge => Guard::HeadTooLarge,
@@ -118,9 +127,10 @@ impl RequestError {
             | Self::NoUpstream
             | Self::RoomUnavailable
             | Self::RoomRefused
-            | Self::Unreachable => return,
+            | Self::Abandoned
+            | Self::Unreachable => return None,
         };
-        guard.record(Some(client));
+        Some(guard)
     }
 
     /// Returns the `Retry-After` delay, if a retry can succeed.
@@ -148,6 +158,7 @@ impl RequestError {
                 | Self::HeadTooLarge
                 | Self::TooLarge
                 | Self::Unfinished
+                | Self::Abandoned
                 | Self::MalformedTarget
                 | Self::MalformedBody
                 | Self::UnknownCoding
@@ -241,4 +252,17 @@ pub(crate) fn identity_page(
         headers.insert(PADDING_HEADER, padding.clone());
     }
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::accept::client_body::BodyError;
+
+    #[test]
+    fn a_client_that_leaves_during_an_upload_meets_no_guard() {
+        let guard_of = |error: BodyError| RequestError::from(&error).guard();
+        assert_eq!(guard_of(BodyError::Broken("reset".into())), None);
+        assert_eq!(guard_of(BodyError::Slow), Some(Guard::SlowUpload));
+    }
 }
