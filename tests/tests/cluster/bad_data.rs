@@ -9,7 +9,7 @@ use twinsite_drill::process_name::ProcessName;
 use twinsite_lab::layout::METRICS_PORT;
 use twinsite_model::ClusterName;
 use twinsite_pki::CertificateAuthority;
-use twinsite_tests::{LoneNode, TestCluster, http_get, is_reporting, skip, wait_until};
+use twinsite_tests::{LoneNode, TestCluster, http_get, is_reporting, retry, skip, wait_until};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(30);
@@ -312,8 +312,9 @@ async fn a_data_directory_from_an_old_backup_is_named_as_the_cause() {
         fs::write(file, content).unwrap();
     }
     lab.cluster.start_process(&process).unwrap();
-    wait_until("the node names the cause", SOON, || {
-        ready((node.ip, METRICS_PORT).into()).contains("an old copy")
+    retry("the node names the cause", SOON, || {
+        let answer = ready((node.ip, METRICS_PORT).into());
+        answer.contains("an old copy").then_some(()).ok_or(answer)
     });
     lab.stop().await;
 }

@@ -906,6 +906,9 @@ pub struct PingResponse {
     /// Whether the responding node knows of a quorum.
     #[prost(bool, tag = "4")]
     pub knows_quorum: bool,
+    /// The caller's incarnation in the responding node's state, if the state has one.
+    #[prost(uint64, optional, tag = "5")]
+    pub caller_incarnation: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProposeCommandRequest {

@@ -30,8 +30,8 @@ use twinsite_consensus::{ConnectionRing, LogIndex, RING_SIZE_MAX, SilenceTimer};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
-    ApplyResult, ClusterName, ClusterSpec, NodeId, Proposal, Revision, RoomKey, UpstreamName,
-    WallTime, encoding,
+    ApplyResult, ClusterName, ClusterSpec, Incarnation, NodeId, Proposal, Revision, RoomKey,
+    UpstreamName, WallTime, encoding,
 };
 use twinsite_rooms::{Gossip, RoomPin};
 
@@ -97,6 +97,8 @@ pub struct PingResult {
     pub took: Duration,
     /// The node's clock when it responded; `None` if its version does not send it.
     pub clock: Option<WallTime>,
+    /// The caller's incarnation in the node's state; `None` if the node has or sends none.
+    pub caller_incarnation: Option<Incarnation>,
 }
 
 /// Connections to the other nodes.
@@ -373,6 +375,7 @@ impl PeerClient {
         Ok(PingResult {
             took: sent_at.elapsed(),
             clock,
+            caller_incarnation: answer.caller_incarnation.map(Incarnation),
         })
     }
 
@@ -501,7 +504,7 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
     }
 
     async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {
-        let PingResult { took, clock } = self.echo(to, 0, timeout).await?;
+        let PingResult { took, clock, .. } = self.echo(to, 0, timeout).await?;
         if let Some(connection) = self.connections().get_mut(&(to, CallPriority::Urgent)) {
             connection.round_trip = Some(took);
             connection.clock = clock.map(|clock| (clock, Instant::now()));

@@ -489,14 +489,16 @@ impl NodeService for NodePeerService {
         &self,
         request: Request<pb::PingRequest>,
     ) -> Result<Response<pb::PingResponse>, Status> {
-        self.caller(&request)?;
+        let caller = self.caller(&request)?;
         let mut padding = request.into_inner().padding;
         padding.truncate(PADDING_BYTES_MAX);
 
         let handler = &self.deps.request_handler;
         let public_addresses = handler.peers.public_addresses().of(handler.me);
         let public_addresses = public_addresses.iter().map(ToString::to_string).collect();
+        let state = self.raft().state();
         Ok(Response::new(pb::PingResponse {
+            caller_incarnation: state.nodes.get(&caller).map(|known| known.incarnation.0),
             knows_quorum: handler.knows_quorum(),
             wall_ms: TokioRuntime::wall_now().0,
             padding,

@@ -2,7 +2,7 @@
 //!
 //! An isolated node sees only that no peer responds. So it probes each peer in three steps:
 //! * a TLS handshake checks clocks and certificates;
-//! * a ping checks that the cluster knows this node;
+//! * a ping checks that the cluster knows this node, and no later incarnation of it;
 //! * the consensus handshake checks that its disk is the one that the peers know.
 
 use super::tls_probe::{TlsProbe, TlsProbeError};
@@ -10,7 +10,7 @@ use crate::peer::PeerError;
 use crate::tasks::shared::NodeShared;
 use futures_util::future::join_all;
 use std::time::Duration;
-use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _};
+use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::grpc::GrpcTransport;
 use twinsite_consensus::pb::{Blank, ExchangeRequest, exchange_request::Body};
 use twinsite_consensus::{
@@ -28,6 +28,10 @@ use twinsite_node_config::live_credentials::CredentialFiles;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of nodes probed in one round. This many are representative of all.
 const PROBED_NODES_MAX: usize = 8;
+/// Reason for a node whose incarnation is older than the one that the cluster has recorded.
+pub(super) const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster \
+    ignores this node: stop it, move the directory away, and give the host a new id with \
+    `twinsite members replace`";
 
 /// Result of probing another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +40,9 @@ pub(crate) enum PeerProbeResult {
     Accepted,
     /// The peer rejects this node, for this reason.
     Refused(String),
+    /// The leader knows a later incarnation of this node. The node cannot learn that from the log,
+    /// because a leader does not send entries again that the later incarnation has acknowledged.
+    Superseded,
     /// The peer has another history. Either node may be the wrong one.
     OtherHistory,
     /// No TLS connection could be established.
@@ -119,10 +126,15 @@ impl PeerProber<'_> {
             return PeerProbeResult::NoConnection(mismatch);
         }
         // Only a refusal counts here. The last step detects a peer that does not respond.
-        if let Err(PeerError::Refused { why, .. }) = shared.node.peers.ping(node.id, TIMEOUT).await
-        {
-            return PeerProbeResult::Refused(why);
-        }
+        let recorded_incarnation = match shared.node.peers.echo(node.id, 0, TIMEOUT).await {
+            Ok(answer) => answer.caller_incarnation,
+            Err(PeerError::Refused { why, .. }) => return PeerProbeResult::Refused(why),
+            Err(_) => None,
+        };
+
+        // Another peer may be left over from before a `restore`, which counts incarnations anew.
+        let is_leader = shared.node.raft.status().borrow().leader == Some(node.id);
+        let is_superseded = is_leader && recorded_incarnation > Some(shared.node.incarnation);
 
         // The greeting is empty. The peer checks the disk and the history that the header names.
         let greeting = ExchangeRequest {
@@ -146,6 +158,7 @@ impl PeerProber<'_> {
             }
             // A peer with another history responds without a body.
             Ok(response) if response.body.is_none() => PeerProbeResult::OtherHistory,
+            Ok(_) if is_superseded => PeerProbeResult::Superseded,
             // This includes a peer of a newer generation. That case needs no diagnosis, because
             // this node's consensus detects it and stops.
             _ => PeerProbeResult::Accepted,
@@ -156,8 +169,8 @@ impl PeerProber<'_> {
 /// Returns the most informative reason why the peers do not accept the node named `me`, as one line
 /// with the remedy.
 ///
-/// A refusal by any peer comes first. Otherwise the result is `None` if one peer accepts this node,
-/// or if there are no peers.
+/// A refusal or a later incarnation at any peer comes first. Otherwise the result is `None`
+/// if one peer accepts this node, or if there are no peers.
 fn reason(
     me: &str,
     answers: &[(&NodeSpec, PeerProbeResult)],
@@ -166,6 +179,7 @@ fn reason(
 ) -> Option<String> {
     let refused = answers.iter().find_map(|(node, answer)| match answer {
         PeerProbeResult::Refused(why) => Some(refused(me, node.name.as_str(), why)),
+        PeerProbeResult::Superseded => Some(RESTORED.to_owned()),
         _ => None,
     });
     if let Some(refused) = refused {

@@ -33,10 +33,6 @@ const DIAGNOSIS_DELAY: Duration = Duration::from_secs(5);
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between two warnings in the journal.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
-/// Reason for a node whose incarnation is older than the one that the cluster has recorded.
-const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster \
-    ignores this node: stop it, move the directory away, and give the host a new id with \
-    `twinsite members replace`";
 
 /// Whether this node should be given work. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -141,7 +137,7 @@ impl ReadinessMonitor {
             .get(&self.shared.node.me)
             .map(|known| known.incarnation);
         let restored = (recorded_incarnation > Some(self.shared.node.incarnation))
-            .then(|| RESTORED.to_owned());
+            .then(|| peer_diagnosis::RESTORED.to_owned());
 
         removed
             .or_else(|| isolation_reason.map(str::to_owned))

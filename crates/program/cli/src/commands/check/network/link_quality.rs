@@ -104,6 +104,7 @@ mod tests {
         PingResult {
             took: Duration::from_millis(took),
             clock: Some(WallTime(NOW.0.saturating_add_signed(ahead))),
+            caller_incarnation: None,
         }
     }
 
