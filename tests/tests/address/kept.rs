@@ -174,35 +174,6 @@ fn connections_outlast_moves_of_a_routed_ipv4_address() {
     connections_outlast_moves(false, true);
 }
 
-#[test]
-fn requests_that_begin_during_a_move_are_answered() {
-    let Some(fixture) = start(false, false, 1) else {
-        return;
-    };
-
-    let server = SocketAddr::new(fixture.clients.server.ip(), HTTP_PORT);
-    let moves = || {
-        ["sbg-1", "gra-1"]
-            .repeat(5)
-            .into_iter()
-            .for_each(|node| fixture.switch_to(node));
-    };
-
-    let outcomes = [Delay::Handshake, Delay::Response].map(|delay| {
-        (
-            delay,
-            visit_during(&fixture.lab.namespace("clients"), server, delay, moves),
-        )
-    });
-    println!("{outcomes:?}");
-    assert!(
-        outcomes
-            .iter()
-            .all(|(_, counts)| counts.keys().eq([&Ok(())]))
-    );
-    assert_undisturbed(&fixture);
-}
-
 /// The route changes after the move has ended unverified. The former owner still hands over, also
 /// the newer connections.
 #[test]
@@ -248,6 +219,40 @@ fn connections_outlast_a_provider_that_is_slower_than_its_timeout() {
     spec.floating_ips[0].sites.remove(0);
     fixture.lab.apply(&spec);
     wait_until("the removal of the address", SOON, || !has_address());
+}
+
+/// A handover has a fixed deadline, which no test can widen. Another cluster's load can use it up.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn requests_that_begin_during_a_move_are_answered() {
+        let Some(fixture) = start(false, false, 1) else {
+            return;
+        };
+
+        let server = SocketAddr::new(fixture.clients.server.ip(), HTTP_PORT);
+        let moves = || {
+            ["sbg-1", "gra-1"]
+                .repeat(5)
+                .into_iter()
+                .for_each(|node| fixture.switch_to(node));
+        };
+
+        let outcomes = [Delay::Handshake, Delay::Response].map(|delay| {
+            (
+                delay,
+                visit_during(&fixture.lab.namespace("clients"), server, delay, moves),
+            )
+        });
+        println!("{outcomes:?}");
+        assert!(
+            outcomes
+                .iter()
+                .all(|(_, counts)| counts.keys().eq([&Ok(())]))
+        );
+        assert_undisturbed(&fixture);
+    }
 }
 
 mod sample {
