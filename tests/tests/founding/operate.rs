@@ -382,8 +382,12 @@ fn the_guides_for_operators_work_as_typed() {
     // The test of the package covers its installation, and that of the lifecycle the firewall's
     // unit.
     operator.line("apt install");
-    operator.line("systemctl reload-or-restart twinsite-firewall");
-    // `operation::lifecycle` deploys, on hosts with systemd.
+    operator.line("systemctl enable --now twinsite-firewall");
+    // `operation::lifecycle` deploys, on hosts with systemd. Its upgrade from the previous release
+    // tries one host, goes back, and finishes.
     operator.line("twinsite deploy");
+    operator.line("twinsite deploy --package twinsite_VERSION_amd64.deb --host");
+    operator.line("twinsite deploy --package twinsite_PREVIOUS");
+    operator.line("twinsite upgrade finish");
     assert_eq!(operator.untyped, BTreeSet::new());
 }
