@@ -121,6 +121,8 @@ impl Sender {
 pub(super) struct FlowDelivery {
     socket: Sender,
     client: Sender,
+    /// Time of the socket's last packet that was no probe.
+    replied_at: Option<BootTime>,
 }
 
 impl FlowDelivery {
@@ -133,6 +135,13 @@ impl FlowDelivery {
         now: BootTime,
     ) -> bool {
         path.unsent_since = None;
+
+        // A probe has an old sequence number, so the client ignores what it acknowledges.
+        let is_probe = header.data_bytes == 0 && self.client.has_acknowledged(header.sequence);
+        if !is_probe {
+            self.replied_at = Some(now);
+        }
+
         let Some(sent_before) = self.socket.record(header, now) else {
             return false;
         };
@@ -186,9 +195,11 @@ impl FlowDelivery {
             .map(|(since, has_arrived)| (since, end(has_arrived)));
 
         replies.or_else(|| {
-            self.client
-                .stall(&self.socket)
-                .map(|(since, has_arrived)| (since, end(!has_arrived)))
+            // The segment may have arrived before the fault began. Only a reply to a repetition
+            // shows that the client's packets still reach the socket.
+            let (since, has_arrived) = self.client.stall(&self.socket)?;
+            let reaches_socket = has_arrived && self.replied_at >= Some(since);
+            Some((since, end(!reaches_socket)))
         })
     }
 

@@ -42,6 +42,18 @@ struct Connection {
 }
 
 impl Connection {
+    fn new(traffic: Traffic, loss: Loss) -> Self {
+        Self {
+            flow: FlowDelivery::default(),
+            path: PathDelivery::default(),
+            traffic,
+            loss,
+            now: BootTime::default(),
+            received: 0,
+            confirmed: 0,
+        }
+    }
+
     fn header(&self, is_reply: bool, has_data: bool) -> TcpHeader {
         let mut header = TcpHeader::parse(&model_packet(flow(1), is_reply, 0x10)).unwrap();
         let is_sender = is_reply != (self.traffic == Traffic::Upload);
@@ -57,15 +69,18 @@ impl Connection {
 
     /// Sends a packet from the socket, and returns whether it reaches the client.
     fn reply(&mut self, has_data: bool) -> bool {
+        self.reply_with(&self.header(true, has_data))
+    }
+
+    fn reply_with(&mut self, header: &TcpHeader) -> bool {
         if self.loss == Loss::KeeperOutput {
             return false;
         }
-        if self
-            .flow
-            .record_reply(&self.header(true, has_data), &mut self.path, self.now)
-        {
+        if self.flow.record_reply(header, &mut self.path, self.now) {
             self.probe();
         }
+
+        let has_data = header.data_bytes > 0;
         !(matches!(self.loss, Loss::OwnerOutput | Loss::Client)
             || has_data && self.loss == Loss::OwnerOutputOfData)
     }
@@ -80,8 +95,12 @@ impl Connection {
         self.loss != Loss::KeeperInput
     }
 
+    /// Sends a window probe, which has an old sequence number and so confirms no data.
     fn probe(&mut self) {
-        let _is_answered = self.reply(false) && self.request(false);
+        let mut header = self.header(true, false);
+        header.sequence = header.sequence.wrapping_sub(1);
+
+        let _is_answered = self.reply_with(&header) && self.request(false);
     }
 
     /// Sends the next or the unconfirmed segment, and returns whether it is confirmed.
@@ -116,19 +135,7 @@ fn outcome(
     loss: Loss,
     lost_steps: std::ops::Range<u32>,
 ) -> Option<(Duration, Option<RelayEnd>)> {
-    let flow = FlowDelivery::default();
-    let path = PathDelivery::default();
-    let now = BootTime::default();
-    let mut it = Connection {
-        flow,
-        path,
-        traffic,
-        loss,
-        now,
-        received: 0,
-        confirmed: 0,
-    };
-
+    let mut it = Connection::new(traffic, loss);
     let mut send_step = 0;
     let mut pause = 4;
 
@@ -197,6 +204,29 @@ fn a_loss_that_begins_with_the_move_is_found_and_located() {
                 found.is_some_and(|(after, blamed)| after.as_secs() < 5 && blamed == Some(end));
             assert!(is_right, "{loss:?}, {traffic:?}: {found:?}");
         }
+    }
+}
+
+/// The client repeats data that the socket already has, and the keeper's probes show that.
+#[test]
+fn an_acknowledgement_that_the_move_lost_does_not_change_the_blamed_end() {
+    for (loss, end) in [
+        (Loss::KeeperInput, RelayEnd::Keeper),
+        (Loss::OwnerOutput, RelayEnd::Owner),
+    ] {
+        let mut upload = Connection::new(Traffic::Upload, Loss::OwnerOutput);
+        assert!(!upload.send_data());
+        assert!(upload.received > upload.confirmed);
+
+        upload.loss = loss;
+        for second in 1..=REPEATS_MAX {
+            upload.now = BootTime(Duration::from_secs(second.into()));
+            upload.send_data();
+            upload.probe();
+        }
+
+        let blamed = upload.flow.stall().map(|(_, end)| end);
+        assert_eq!(blamed, Some(end), "{loss:?}");
     }
 }
 
