@@ -15,7 +15,7 @@ use std::time::Duration;
 use traffic::Kind;
 use twinsite_lab::layout::HTTP_PORT;
 use twinsite_model::spec::{HumanDuration, from_toml};
-use twinsite_tests::{is_strict, lab_is_possible, owner, pause_limit, require, wait_until};
+use twinsite_tests::{is_strict, lab_is_possible, owner, pause_limit, require, retry, wait_until};
 use visitors::{Delay, visit_during};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -185,15 +185,22 @@ fn connections_outlast_a_provider_that_is_slower_than_its_timeout() {
     spec.timing.provider_call = Some(HumanDuration(SECOND));
     fixture.lab.apply(&spec);
     fixture.settle();
+
     let held = fixture.hold_route();
     fixture
         .lab
         .ask(&["switchover", "--to", "sbg-1", "--no-wait"])
         .assert_success();
-    fixture.lab.wait("the timeout of the move", |status| {
-        owner(status).is_some_and(|it| it == "sbg-1")
-            && status["floating_ips"][0]["moving"].is_null()
+
+    // A move waits for 60 timeouts of a call while the provider works on it.
+    let task_limit = 60 * SECOND;
+    retry("the timeout of the move", task_limit + SOON, || {
+        fixture.lab.ask(&["status", "--json"]).json_if(|status| {
+            owner(status).is_some_and(|it| it == "sbg-1")
+                && status["floating_ips"][0]["moving"].is_null()
+        })
     });
+
     for kind in [Kind::Talking, Kind::Listening] {
         fixture.clients.add(kind, 1, Duration::ZERO);
     }
