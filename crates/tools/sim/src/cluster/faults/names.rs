@@ -9,13 +9,13 @@ use crate::cluster::seeded_bug::SeededBug;
 use crate::cluster::world::operators::operate;
 use crate::cluster::world::paths::HostProbes;
 use crate::cluster::world::zone::TTL;
-use crate::runtime::{Executor, spawn};
+use crate::runtime::{Executor, Raft, spawn};
 use crate::violation::Rule;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_controller::{OperatorAction, Severity};
+use twinsite_controller::{Headline, OperatorAction, Severity};
 use twinsite_model::spec::{AnnounceMode, HumanDuration, ProviderKind};
 use twinsite_model::{
     DisabledRule, FloatingIpName, Format, MoveKind, MoveRequest, MoveTarget, Profile,
@@ -264,23 +264,44 @@ impl SimulationRun {
         self.power_loss(OWNER);
         self.wait_for_changed_record(ip)?;
 
-        let is_down = |run: &mut Self| {
-            let (summary, _) = run.leader_view()?;
-            Some(summary.headline.severity() == Severity::Critical)
-        };
         self.run_until(nanos(TTL) - 500 * MS, |_| false);
         require(
-            is_down(self) == Some(true),
+            self.has_open_outage(ip) == Some(true),
             Rule::CachesCount,
-            "the outage ends within the TTL",
+            "the recorded outage ends within the TTL",
+        )?;
+
+        // A leader that becomes the owner passes its leadership on. Its successor cannot know at
+        // once that the former owner is silent, and says so.
+        let admits_outage = self.leader_headline().is_some_and(|headline| {
+            headline.severity() == Severity::Critical || matches!(headline, Headline::NewLeader(_))
+        });
+        require(
+            admits_outage,
+            Rule::CachesCount,
+            "the summary hides the outage within the TTL",
         )?;
 
         self.run_until(2 * nanos(TTL), |_| false);
+        let has_ended = self
+            .leader_headline()
+            .is_some_and(|headline| headline.severity() != Severity::Critical);
         require(
-            is_down(self) == Some(false),
+            has_ended && self.has_open_outage(ip) == Some(false),
             Rule::CachesCount,
             "the outage outlasts the TTL",
         )
+    }
+
+    fn leader_headline(&mut self) -> Option<Headline> {
+        self.leader_view().map(|(summary, _)| summary.headline)
+    }
+
+    /// Returns whether the newest recorded outage of a name lasts; `None` if none is recorded.
+    fn has_open_outage(&self, ip: &FloatingIpName) -> Option<bool> {
+        let states = self.nodes.iter().filter_map(|node| node.peek(Raft::state));
+        let newest = states.max_by_key(|state| state.revision)?;
+        newest.outages.last(ip).map(|outage| outage.ended.is_none())
     }
 }
 
@@ -294,5 +315,21 @@ mod tests {
             let report = case.execute(&Run::of(seed), &mut fastrand::Rng::with_seed(seed));
             assert_eq!(report.violation, None, "{case:?}");
         }
+    }
+
+    /// The name moves to the leader, and another node leads before the TTL has passed.
+    #[test]
+    fn a_new_leader_continues_the_outage_of_a_name() {
+        let report = execute(&Run::of(447_300_739_633)).unwrap();
+        assert_eq!(report.violation, None);
+    }
+
+    #[test]
+    fn an_outage_that_ends_with_the_change_of_the_record_is_found() {
+        DisabledRule::set_for_thread(Some(DisabledRule::CachesIgnored));
+        let report = Case::LostOwner.execute(&Run::of(0), &mut fastrand::Rng::with_seed(0));
+        DisabledRule::set_for_thread(None);
+
+        assert_eq!(report.violation.map(|it| it.rule), Some(Rule::CachesCount));
     }
 }
