@@ -102,12 +102,15 @@ pub(super) struct HetznerCloud {
 }
 
 /// Returns the path of a set. Hetzner writes the zone's own name as `@`.
+///
+/// Hetzner does not decode the set's name, so `@` and `*` must stay as they are. A valid name has no
+/// other character that a path would need encoded.
 fn set_path(zone: &str, name: &str, kind: RecordType) -> String {
     let name = match relative_name(name, zone) {
         "" => "@",
         relative => relative,
     };
-    format!("/zones/{}/rrsets/{}/{kind}", segment(zone), segment(name))
+    format!("/zones/{}/rrsets/{name}/{kind}", segment(zone))
 }
 
 impl HetznerCloud {

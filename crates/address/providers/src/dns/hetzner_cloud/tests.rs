@@ -43,8 +43,9 @@ impl MockZone {
             _ => return failure(401, "unauthorized"),
         }
 
-        let path = request.path.replace("%40", "@");
-        let parts: Vec<_> = path
+        // Hetzner does not decode the name of a set.
+        let parts: Vec<_> = request
+            .path
             .strip_prefix("/v1/zones/")
             .unwrap()
             .split('/')
@@ -72,6 +73,7 @@ impl MockZone {
     fn begin(&mut self, key: String, change: &str, body: &str) -> MockResponse {
         match self.sets.get(&key) {
             None if change != "add_records" => failure(404, "not_found"),
+            None if key.contains('%') => failure(422, "invalid_input"),
             Some(set) if set["protection"]["change"] == true => failure(423, "protected"),
             _ => {
                 self.action = Some((key, change.to_owned(), serde_json::from_str(body).unwrap()));
