@@ -24,9 +24,9 @@ enum Encryption {
     Implicit,
     /// STARTTLS.
     Required,
-    /// STARTTLS if the server offers it.
+    /// STARTTLS. On loopback, only if the server offers it.
     Opportunistic,
-    /// The URL has no `tls` parameter.
+    /// The URL has no `tls` parameter: STARTTLS, except on loopback.
     Unspecified,
     /// No TLS, even for a password.
     Off,
@@ -199,19 +199,19 @@ impl Mail {
         )
         .map_err(classify)?;
 
-        let must_protect_password =
-            credentials.is_some() && !is_local && *encryption != Encryption::Off;
-        let may_upgrade = must_protect_password || *encryption == Encryption::Opportunistic;
+        // A mail names hosts and faults, and the login may carry a password.
+        let needs_tls = !is_local && *encryption != Encryption::Off;
+        let may_upgrade = needs_tls || *encryption == Encryption::Opportunistic;
         if *encryption == Encryption::Required || (may_upgrade && connection.can_starttls()) {
             connection
                 .starttls(&tls()?, &self.hello_name)
                 .map_err(classify)?;
         }
 
-        if must_protect_password && !connection.is_encrypted() {
+        if needs_tls && !connection.is_encrypted() {
             connection.abort();
-            let problem = "the server offers no TLS for the password; write `smtps://HOST`, or add \
-                 `?tls=off` on a trusted network";
+            let problem = "the server offers no TLS; write `smtps://HOST`, or add `?tls=off` on a \
+                           trusted network";
             return Err(wrong("server", problem.to_owned()));
         }
 
@@ -281,16 +281,16 @@ mod tests {
             server: format!("smtp://{address}{query}"),
             from: "twinsite@example.org".to_owned(),
             to: vec!["ada@example.org".to_owned()],
-            user: Some("twinsite".to_owned()),
+            user: None,
             password_file: None,
         };
-        let mail = Mail::prepare(&config, Some("secret".to_owned()), &Message::example()).unwrap();
+        let mail = Mail::prepare(&config, None, &Message::example()).unwrap();
         let error = mail.send_to(&[address], is_local).unwrap_err();
         (server.join().unwrap(), error.to_string())
     }
 
     #[test]
-    fn a_password_leaves_the_host_only_with_tls() {
+    fn a_mail_leaves_the_host_only_with_tls() {
         for query in ["", "?tsl=required", "?tls=opportunistic", "#tls=required"] {
             assert_eq!(
                 last_command(query, "250-STARTTLS\r\n", false).0,
@@ -308,8 +308,8 @@ mod tests {
             last_command("?TLS=required", "250-STARTTLS\r\n", true).0,
             "STARTTLS"
         );
-        assert_eq!(last_command("", "250-STARTTLS\r\n", true).0, "AUTH");
-        assert_eq!(last_command("?tls=off", "", false).0, "AUTH");
+        assert_eq!(last_command("", "250-STARTTLS\r\n", true).0, "MAIL");
+        assert_eq!(last_command("?tls=off", "", false).0, "MAIL");
     }
 
     #[test]
