@@ -3,8 +3,9 @@
 //!
 //! All disk access runs on the runtime's blocking threads.
 //!
-//! A file is *hidden* if the route's `hide` matches it, and then counts as absent. It is public if
-//! all users may read it, and it is none of the node's own files, such as keys and configuration.
+//! A file is *hidden* if a name in its path begins with a dot, or if the route's `hide` matches it.
+//! It then counts as absent. A file is public if all users may read it, and it is none of the node's
+//! own files, such as keys and configuration.
 
 mod body;
 mod lookup;
@@ -92,7 +93,8 @@ impl FileServer {
 
     /// Whether a path is hidden, or is a compressed copy of a hidden file.
     fn hides(&self, path: &str) -> bool {
-        self.has_hidden_name(path)
+        has_dot_name(path)
+            || self.has_hidden_name(path)
             || without_encoding(path).is_some_and(|path| self.has_hidden_name(path))
     }
 
@@ -137,6 +139,10 @@ impl FileServer {
         })?;
 
         let find_public = |path: &str| find(&root, path)?.unless_private(private);
+        let real_path = |entry: &Entry| {
+            let below_root = entry.path.strip_prefix(&root).unwrap_or(&entry.path);
+            below_root.to_string_lossy().into_owned()
+        };
         let find_visible = |path: &str| {
             if self.hides(path) {
                 return Err(io::ErrorKind::NotFound.into());
@@ -155,11 +161,7 @@ impl FileServer {
             })?;
 
             // A link must not lead to a hidden file.
-            let is_hidden = entry
-                .path
-                .strip_prefix(&root)
-                .is_ok_and(|real| self.hides(&real.to_string_lossy()));
-            if is_hidden {
+            if self.hides(&real_path(&entry)) {
                 Err(io::Error::from(io::ErrorKind::NotFound))
             } else {
                 Ok(entry)
@@ -187,7 +189,7 @@ impl FileServer {
         let find_copy = |encoding| {
             find_public(&format!("{name}.{}", names_of(encoding).1))
                 .ok()
-                .filter(|it| !it.is_directory)
+                .filter(|it| !it.is_directory && !has_dot_name(&real_path(it)))
         };
 
         let accepted = compress::ranked(headers, &self.spec.precompressed, |encoding| {
@@ -204,6 +206,14 @@ impl FileServer {
             is_index,
         })
     }
+}
+
+/// Whether a name in a path below the root begins with a dot, as `.env` and `.git` do. The root's
+/// own `.well-known` is public (RFC 8615).
+fn has_dot_name(path: &str) -> bool {
+    let mut names = path.split('/').filter(|name| !name.is_empty()).peekable();
+    names.next_if_eq(&".well-known");
+    names.any(|name| name.starts_with('.'))
 }
 
 /// Returns the path of the file of which this one may be a compressed copy.

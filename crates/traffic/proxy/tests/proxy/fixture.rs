@@ -223,7 +223,7 @@ impl TestProxy {
     ) -> Self {
         let free = reserved_address();
         let book = Arc::new(FakeRoomStore::default());
-        let log = tempfile::NamedTempFile::new().unwrap();
+        let log = tempfile::NamedTempFile::with_prefix("access-").unwrap();
         let options = ProxyOptions {
             access_log: Some(log.path().to_owned()),
             private_paths: vec![log.path().to_owned()],

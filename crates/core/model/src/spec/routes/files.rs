@@ -22,7 +22,8 @@ pub struct FilesSpec {
     /// Encodings for which a compressed copy may lie beside a file, as `app.js.br` does beside `app.js`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub precompressed: Vec<FileEncoding>,
-    /// Files and directories that get a 404: names (`.git`, `*.map`), or paths below `root` (`/private`).
+    /// Files and directories that get a 404: names (`*.map`), or paths below `root` (`/private`).
+    /// Names that begin with a dot always get one, except `/.well-known`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hide: Vec<String>,
 }

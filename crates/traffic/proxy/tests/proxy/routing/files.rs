@@ -417,7 +417,7 @@ async fn the_access_log_and_its_copies_are_never_served() {
     for (file, status) in [
         (&proxy.log, "403"),
         (&copy, "403"),
-        (&tempfile::NamedTempFile::new().unwrap(), "200"),
+        (&tempfile::NamedTempFile::with_prefix("a").unwrap(), "200"),
     ] {
         fs::set_permissions(file, fs::Permissions::from_mode(0o644)).unwrap();
         let path = format!("/{}", file.path().file_name().unwrap().display());
@@ -448,4 +448,43 @@ async fn odd_times_and_ranges_get_the_whole_file() {
             wanted
         );
     }
+}
+
+#[tokio::test]
+async fn a_dot_file_is_hidden_however_a_request_reaches_it() {
+    let (proxy, folder) = serving(
+        "{ name = 'rewritten', path = '/r/*', rewrite = [{ regex = '^/r/(.*)', replace = '/.$1' \
+         }], files.root = ROOT }, { name = 'files', files = { root = ROOT, precompressed = \
+         ['gzip'], index = ['.env'], try_files = ['{path}', '{path}/config'] } }",
+    )
+    .await;
+
+    let site = folder.path().join("site");
+    fs::create_dir(site.join(".well-known")).unwrap();
+    for name in [".env", "docs/.htpasswd", ".well-known/.key"] {
+        fs::write(site.join(name), "SECRET").unwrap();
+    }
+    fs::write(site.join(".well-known/security.txt"), "public").unwrap();
+    symlink(".git", site.join("git")).unwrap();
+    symlink(".env", site.join("digits.txt.gz")).unwrap();
+
+    for path in [
+        "/.env",
+        "/%2eenv",
+        "//.git/config",
+        "/docs/.htpasswd",
+        "/.well-known/.key",
+        "/r/env",
+        "/git/config",
+        "/git",
+        "/",
+    ] {
+        let response = ask(proxy.own, &get(path)).await;
+        assert_eq!(status_and_body(&response).0, "404", "{path}");
+    }
+
+    let copy = with_header(&proxy, "/digits.txt", "Accept-Encoding: gzip").await;
+    assert!(copy.ends_with("0123456789"), "{copy}");
+    let public = ask(proxy.own, &get("/.well-known/security.txt")).await;
+    assert!(public.ends_with("public"), "{public}");
 }
