@@ -1,5 +1,6 @@
 # Upgrades, or reloads after a change of the configuration, one node at a time: ansible-playbook --inventory inventory.yml upgrade.yml
 # It proceeds only while the cluster tolerates one more failure, and stops at the first host that does not return.
+# To go back within a week, run it with the previous package.
 # After a change of the unit or of the files in credentials/, add --extra-vars twinsite_restart=true. That closes connections.
 - name: Find the owners of floating IPs
   hosts: twinsite

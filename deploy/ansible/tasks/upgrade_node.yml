@@ -18,6 +18,7 @@
 - name: Install the package; the running node keeps the former version
   ansible.builtin.apt:
     deb: "/var/cache/apt/archives/{{ twinsite_package | basename }}"
+    allow_downgrade: true
 
 - name: Move its floating IPs away, so that no request fails
   ansible.builtin.command: "twinsite switchover --ip {{ item.name }}"

@@ -1,4 +1,4 @@
-//! The *format hold*: a file with which `twinsite deploy` keeps the cluster at its format after an
+//! The *format hold*: a file with which the Debian package keeps the cluster at its format after an
 //! upgrade, so that the previous version can still read the data.
 //!
 //! The file has one line: the version of the new package, and the end of the hold in seconds since

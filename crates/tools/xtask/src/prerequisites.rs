@@ -37,8 +37,8 @@ APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install --yes --download-only --no-ins
   redis-server ufw firewalld
 dpkg-scanpackages . > Packages"#;
 
-/// The commit of version 0.18.0, from which the tests upgrade.
-const PREVIOUS_RELEASE: &str = "23671488ab94f9737ff90d9de0ad8cb5d6c4789a";
+/// The commit of version 0.19.0, from which the tests upgrade.
+const PREVIOUS_RELEASE: &str = "688e18c3a13d54c207dc00c5948be7d32e600818";
 
 /// Something that a test needs besides Rust and the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

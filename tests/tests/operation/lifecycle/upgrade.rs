@@ -2,13 +2,15 @@
 //! and finished.
 
 use super::SOON;
-use super::deploy::{DEPLOY, GRA, SBG, assert_refused, bare_hosts, describe_web_service_with};
+use super::deploy::{
+    DEPLOY, GRA, SBG, WITNESS, assert_refused, bare_hosts, describe_web_service_with,
+};
 use super::field::{FLOATING, Field};
 use crate::operation::participant::Participant;
 use serde_json::Value;
 use twinsite_tests::{build_folder, retry, skip};
 
-const OLD: &str = "0.18.0";
+const OLD: &str = "0.19.0";
 const NEW: &str = env!("CARGO_PKG_VERSION");
 const GO_BACK: &str = "twinsite deploy --user admin --package previous.deb";
 
@@ -58,13 +60,34 @@ impl Stored {
     }
 }
 
+/// Follows the manual's steps on each host.
+fn install_by_hand(field: &Field, package: &str) {
+    for host in [WITNESS, SBG, GRA] {
+        field.type_in(&format!(
+            "ssh admin@{host} 'cat > twinsite.deb' < {package}"
+        ));
+
+        // The hold of an earlier upgrade must not count for this one.
+        field.host(host).must(
+            "rm -f /etc/twinsite/format-hold
+             apt-get install --yes --allow-downgrades ~admin/twinsite.deb
+             systemctl restart twinsite-guardian
+             systemctl reload twinsite-node",
+        );
+        retry("GOOD", SOON, || {
+            let status = field.try_out("twinsite status").out;
+            status.contains("GOOD: ").then_some(()).ok_or(status)
+        });
+    }
+}
+
 /// An interrupted rollback leaves such a host, which could not start after the finish.
 fn refuses_the_finish_while_an_older_program_is_installed(field: &Field) {
     field.type_in(&format!(
         "ssh admin@{SBG} 'cat > twinsite && sudo install twinsite /usr/bin' < old/usr/bin/twinsite"
     ));
 
-    let warning = "next start would use the installed 0.18.0";
+    let warning = "next start would use the installed 0.19.0";
     retry(warning, SOON, || {
         let status = field.try_out("twinsite status").out;
         status.contains(warning).then_some(()).ok_or(status)
@@ -100,32 +123,30 @@ fn an_upgrade_is_tried_undone_and_finished_without_closing_a_websocket() {
     field.type_in(&format!("{DEPLOY} --host sbg-1"));
     stored.expect(&field, [OLD, NEW, OLD]);
     let too_early = field.try_out("twinsite upgrade finish");
-    assert!(too_early.err.contains("gra-1 runs 0.18.0"), "{too_early:?}");
-
-    let new_ports = field.type_in(
-        "sed 's/:8080/:8081/' meet/cluster.toml > ports.toml
-         twinsite apply ports.toml --dry-run 2>&1",
-    );
-    assert!(
-        new_ports.contains("gra-1 runs 0.18.0, whose"),
-        "{new_ports}"
-    );
-    assert!(!new_ports.contains("sbg-1 runs"), "{new_ports}");
+    assert!(too_early.err.contains("gra-1 runs 0.19.0"), "{too_early:?}");
 
     assert!(field.type_in(DEPLOY).contains("You can go back"));
     stored.expect(&field, [NEW; 3]);
     let status = field.type_in("twinsite status");
-    assert!(status.contains("keeps format 18"), "{status}");
-    let spare = field.try_out(
-        "cp meet/cluster.toml spare.toml
-         printf '[[floating_ip]]\\nname = \"spare\"\\naddress = \"203.0.113.30\"\\n' >> spare.toml
-         echo 'spare_of = \"public\"' >> spare.toml
-         twinsite apply spare.toml",
+    assert!(status.contains("keeps format 19"), "{status}");
+    let one_site = field.try_out(
+        "twinsite spec show | sed 's/^.policy.$/&\\none_site = true/' > one-site.toml
+         twinsite apply one-site.toml",
     );
-    assert!(spare.err.contains("twinsite upgrade finish"), "{spare:?}");
+    assert!(
+        one_site.err.contains("twinsite upgrade finish"),
+        "{one_site:?}"
+    );
 
     refuses_the_finish_while_an_older_program_is_installed(&field);
     field.type_in(GO_BACK);
+    stored.expect(&field, [OLD; 3]);
+
+    install_by_hand(&field, "twinsite_VERSION_amd64.deb");
+    stored.expect(&field, [NEW; 3]);
+    let status = field.type_in("twinsite status");
+    assert!(status.contains("keeps format 19"), "{status}");
+    install_by_hand(&field, "previous.deb");
     stored.expect(&field, [OLD; 3]);
 
     field.type_in(DEPLOY);
@@ -138,7 +159,7 @@ fn an_upgrade_is_tried_undone_and_finished_without_closing_a_websocket() {
     assert!(!field.type_in("twinsite status").contains("UPGRADE"));
 
     let one_host = format!("{GO_BACK} --host wit-1");
-    assert_refused(&field, &one_host, &["reads format 18 at most"]);
+    assert_refused(&field, &one_host, &["reads format 19 at most"]);
     stored.expect(&field, [NEW; 3]);
     participant.assert_connected();
 }
