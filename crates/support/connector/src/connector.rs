@@ -4,6 +4,7 @@ use crate::discovery::{Http2SupportCache, speaks_http2};
 use crate::dns_cache::{DnsCache, Retention, refresh};
 use crate::half_open::{connect_for_request, connect_half_open};
 use crate::proxy_header::{self, ClientEndpoints};
+use crate::source::{self, Source};
 use crate::stream::{Socket, Stream};
 use crate::target::ConnectTarget;
 use crate::trust::TlsConfigCache;
@@ -32,6 +33,8 @@ pub enum Purpose {
     Requests,
     /// The same for a protocol upgrade, which always uses HTTP/1.1.
     Upgrade,
+    /// The same for gRPC, which never falls back from HTTP/2 to HTTP/1.1.
+    Grpc,
     /// Only shows that a cleartext target listens. Its server accepts no TCP connection, if the
     /// caller drops the stream immediately.
     Probe,
@@ -79,6 +82,7 @@ pub enum ConnectError {
 pub struct Connector {
     dial: DialMap,
     retention: Retention,
+    source: Source,
     trust: TlsConfigCache,
     discovered: Http2SupportCache,
 }
@@ -98,6 +102,7 @@ impl Connector {
     pub fn persistent() -> Self {
         Self {
             retention: Retention::Unlimited,
+            source: Source::Kernel,
             ..Self::default()
         }
     }
@@ -161,6 +166,7 @@ impl Connector {
         let deadline = Instant::now() + timeout;
         let mut opener = SocketOpener {
             dial: &self.dial,
+            source: self.source,
             target,
             addresses: Vec::new(),
             client,
@@ -222,6 +228,9 @@ impl Connector {
             UpstreamProtocol::H2c if matches!(purpose, Purpose::Upgrade | Purpose::Tunnel) => {
                 Ok((Stream::Left(stream), HttpVersion::Http1))
             }
+            UpstreamProtocol::H2c if purpose == Purpose::Grpc => {
+                Ok((Stream::Left(stream), HttpVersion::Http2))
+            }
             UpstreamProtocol::H2c => match self.discovered.known(&target.address) {
                 Some(speaks) => Ok((Stream::Left(stream), http_version(speaks))),
                 None => Box::pin(self.discover(target, opener, stream, timeout)).await,
@@ -237,12 +246,9 @@ impl Connector {
         probe_stream: Socket,
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
-        // The other half of the time is reserved for the real connection.
-        let probe_result = speaks_http2(probe_stream, timeout / 2).await?;
-        if let Some(speaks) = probe_result
-            && self.discovered.note(&target.address, speaks)
-            && !speaks
-        {
+        let speaks = speaks_http2(probe_stream).await?;
+        let is_news = self.discovered.note(&target.address, speaks);
+        if is_news && !speaks {
             tracing::warn!(
                 upstream = target.address,
                 "upstream does not support HTTP/2 in cleartext (`protocol = \"h2c\"`); falling \
@@ -250,18 +256,15 @@ impl Connector {
             );
         }
 
-        // If the probe timed out, use HTTP/1.1 now and probe again on the next connection.
         let stream = opener.open(timeout).await?;
-        Ok((
-            Stream::Left(stream),
-            http_version(probe_result == Some(true)),
-        ))
+        Ok((Stream::Left(stream), http_version(speaks)))
     }
 }
 
 /// Opens sockets to a target whose name is resolved.
 struct SocketOpener<'a> {
     dial: &'a DialMap,
+    source: Source,
     target: &'a ConnectTarget,
     addresses: Vec<SocketAddr>,
     client: Option<ClientEndpoints>,
@@ -274,10 +277,13 @@ impl SocketOpener<'_> {
             Some(path) => Socket::Right(connect_unix(path).await?),
             None => {
                 let stream = match *self.addresses {
-                    [only] => connect_address(self.dial.resolve(only), self.purpose).await?,
+                    [only] => {
+                        connect_address(self.dial.resolve(only), self.source, self.purpose).await?
+                    }
                     _ => {
                         Box::pin(race_addresses(
                             self.dial,
+                            self.source,
                             &self.addresses,
                             self.purpose,
                             timeout,
@@ -309,9 +315,16 @@ impl SocketOpener<'_> {
     }
 }
 
-async fn connect_address(address: SocketAddr, purpose: Purpose) -> io::Result<TcpStream> {
+async fn connect_address(
+    address: SocketAddr,
+    from: Source,
+    purpose: Purpose,
+) -> io::Result<TcpStream> {
     let connected = match purpose {
-        Purpose::Requests | Purpose::Upgrade => connect_for_request(address).await,
+        Purpose::Requests | Purpose::Upgrade | Purpose::Grpc => {
+            connect_for_request(address, from).await
+        }
+        Purpose::Tunnel if from == Source::Admitted => source::connect(address).await,
         Purpose::Tunnel => TcpStream::connect(address).await,
         Purpose::Probe => connect_half_open(address).await,
     };
@@ -342,6 +355,7 @@ const fn http_version(http2: bool) -> HttpVersion {
 /// `timeout`.
 async fn race_addresses(
     dial: &DialMap,
+    from: Source,
     addresses: &[SocketAddr],
     purpose: Purpose,
     timeout: Duration,
@@ -355,7 +369,7 @@ async fn race_addresses(
         attempts.extend(
             waiting
                 .next()
-                .map(|address| connect_address(dial.resolve(*address), purpose)),
+                .map(|address| connect_address(dial.resolve(*address), from, purpose)),
         );
 
         tokio::select! {
@@ -520,6 +534,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_silent_upstream_gets_no_http1() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = ConnectTarget {
+            protocol: UpstreamProtocol::H2c,
+            ..ConnectTarget::cleartext(listener.local_addr().unwrap().to_string())
+        };
+
+        let timeout = Duration::from_millis(200);
+        let connector = Connector::default();
+        let connected = connector.connect(&target, Purpose::Requests, timeout).await;
+        assert!(connected.is_err(), "{connected:?}");
+        assert!(connector.may_speak_http2(&target));
+    }
+
+    #[tokio::test]
     async fn a_closed_port_fails_immediately() {
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -542,14 +571,26 @@ mod tests {
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let bad = closed.local_addr().unwrap();
-        let stream = race_addresses(&DialMap::default(), &[bad, good], Purpose::Requests, SOON)
-            .await
-            .unwrap();
+        let stream = race_addresses(
+            &DialMap::default(),
+            Source::Kernel,
+            &[bad, good],
+            Purpose::Requests,
+            SOON,
+        )
+        .await
+        .unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
 
-        let error = race_addresses(&DialMap::default(), &[bad, bad], Purpose::Requests, SOON)
-            .await
-            .unwrap_err();
+        let error = race_addresses(
+            &DialMap::default(),
+            Source::Kernel,
+            &[bad, bad],
+            Purpose::Requests,
+            SOON,
+        )
+        .await
+        .unwrap_err();
         assert!(matches!(error, ConnectError::Refused(_)), "{error}");
     }
 
@@ -563,6 +604,7 @@ mod tests {
         let begun = Instant::now();
         let stream = race_addresses(
             &DialMap::default(),
+            Source::Kernel,
             &[silent.address, good],
             Purpose::Requests,
             SOON,
@@ -583,7 +625,9 @@ mod tests {
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
 
-        let _tunnel = connect_address(address, Purpose::Tunnel).await.unwrap();
+        let _tunnel = connect_address(address, Source::Admitted, Purpose::Tunnel)
+            .await
+            .unwrap();
         assert!(listener.accept().is_ok());
     }
 

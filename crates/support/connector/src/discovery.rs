@@ -15,26 +15,34 @@ use tokio::time::Instant;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The frame type that a server must send first.
 const SETTINGS: u8 = 4;
-/// Maximum wait for a response. An HTTP/2 server responds immediately.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a negative result is cached. Another program may later serve the address.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// Probes a connection, which is unusable afterwards. Returns `None` if no response arrives within
-/// `timeout` or one second, whichever is shorter.
+/// Probes a connection, which is unusable afterwards. The caller limits the time.
+///
+/// Only a response in text shows an HTTP/1.1 server. A server that is starting or stopping may be
+/// silent, or close the connection, whichever protocol it speaks.
 pub(crate) async fn speaks_http2<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
-    timeout: Duration,
-) -> io::Result<Option<bool>> {
+) -> io::Result<bool> {
     stream.write_all(PREFACE).await?;
     stream.flush().await?;
+
     let mut head = [0; 9];
-    match tokio::time::timeout(PROBE_TIMEOUT.min(timeout), stream.read_exact(&mut head)).await {
-        Ok(Ok(_)) => Ok(Some(head[3] == SETTINGS && head[5..] == [0; 4])),
-        // The peer closed the connection.
-        Ok(Err(_)) => Ok(Some(false)),
-        Err(_) => Ok(None),
+    stream.read_exact(&mut head).await.map_err(|error| {
+        let problem = "closed without a response to HTTP/2; if the upstream speaks only HTTP/1.1, \
+                       write `protocol = \"http\"`";
+        io::Error::new(error.kind(), problem)
+    })?;
+
+    // Python's server rejects the preface without a status line, so any text counts.
+    if head[0].is_ascii_graphic() {
+        return Ok(false);
     }
+    if head[3] == SETTINGS && head[5..] == [0; 4] {
+        return Ok(true);
+    }
+    Err(io::Error::other("the response to HTTP/2 is not SETTINGS"))
 }
 
 /// Cached probe results by address.
@@ -75,13 +83,13 @@ mod tests {
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            found = speaks_http2(here, Duration::from_millis(100)) => found.unwrap(),
+            found = tokio::time::timeout(REMEMBERED, speaks_http2(here)) => found.ok()?.ok(),
             () = server => unreachable!("it waits"),
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_settings_are_http_2() {
+    async fn only_a_response_selects_a_protocol() {
         assert_eq!(
             answered(b"\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\0\x64").await,
             Some(true)
@@ -90,11 +98,11 @@ mod tests {
             answered(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await,
             Some(false)
         );
-        assert_eq!(answered(b"").await, Some(false), "it hung up");
+        assert_eq!(answered(b"").await, None, "it hung up");
         assert_eq!(answered(b"short").await, None, "and then nothing");
         assert_eq!(
             answered(b"\0\0\x08\x06\0\0\0\0\0________").await,
-            Some(false),
+            None,
             "a ping"
         );
     }
@@ -128,9 +136,9 @@ mod tests {
         ])) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
             let stream = tokio::io::join(&bytes[..], tokio::io::sink());
-            let found = runtime.block_on(speaks_http2(stream, PROBE_TIMEOUT)).unwrap();
-            let settings = bytes.len() >= 9 && bytes[3] == SETTINGS && bytes[5..9].iter().all(|byte| *byte == 0);
-            proptest::prop_assert_eq!(found, Some(settings));
+            let found = runtime.block_on(speaks_http2(stream)).ok();
+            let settings = bytes.len() >= 9 && !bytes[0].is_ascii_graphic() && bytes[3] == SETTINGS && bytes[5..9].iter().all(|byte| *byte == 0);
+            proptest::prop_assert_eq!(found == Some(true), settings);
         }
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! Linux sends the ACK with the first data, or after 200 ms.
 
+use crate::source::{self, Source};
 use rustix::io::Errno;
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,15 +14,18 @@ use tokio::net::TcpStream;
 ///
 /// Servers log clients that leave without a word, and MySQL blocks their host after 100 of them.
 pub async fn connect_half_open(address: SocketAddr) -> io::Result<TcpStream> {
-    let socket = socket_with_delayed_ack(address)?;
+    let socket = socket_with_delayed_ack(address, Source::Admitted)?;
     socket.set_linger(Some(Duration::ZERO))?;
     connect(socket, address).await
 }
 
 /// Connects for a request that follows immediately. The request carries the ACK, which saves a
 /// packet and a wake-up of the server.
-pub(crate) async fn connect_for_request(address: SocketAddr) -> io::Result<TcpStream> {
-    connect(socket_with_delayed_ack(address)?, address).await
+pub(crate) async fn connect_for_request(
+    address: SocketAddr,
+    from: Source,
+) -> io::Result<TcpStream> {
+    connect(socket_with_delayed_ack(address, from)?, address).await
 }
 
 /// Unlike tokio, this waits for the kernel's report only if the handshake is still running.
@@ -42,9 +46,12 @@ async fn connect(socket: Socket, address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-fn socket_with_delayed_ack(address: SocketAddr) -> io::Result<Socket> {
+fn socket_with_delayed_ack(address: SocketAddr, from: Source) -> io::Result<Socket> {
     let kind = Type::STREAM.nonblocking();
     let socket = Socket::new(Domain::for_address(address), kind, None)?;
     socket.set_tcp_quickack(false)?;
+    if from == Source::Admitted {
+        source::bind(&SockRef::from(&socket), address);
+    }
     Ok(socket)
 }

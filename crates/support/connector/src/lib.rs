@@ -15,6 +15,7 @@
 //! | `proxy_header` | the PROXY protocol towards upstreams |
 //! | `request` | one HTTP request on a connection of its own |
 //! | `shortage` | failures for lack of ports or descriptors on this host |
+//! | [`source`] | the source address that the other hosts' firewalls admit |
 //! | `connector` | combines these to open a [`Stream`] |
 //! | [`http_server`] | the counterpart of `request`: a small server for metrics and the console |
 
@@ -28,6 +29,7 @@ mod pem;
 mod proxy_header;
 mod request;
 mod shortage;
+pub mod source;
 mod stream;
 mod target;
 mod trust;

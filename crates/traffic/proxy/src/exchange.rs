@@ -46,6 +46,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use twinsite_connector::{ClientEndpoints, LocalShortage, Purpose};
+use twinsite_model::spec::UpstreamProtocol;
 use twinsite_model::{RoomKey, UpstreamName};
 use upload::RequestBody;
 use upstream_headers::UpstreamHeaders;
@@ -552,13 +553,9 @@ impl Exchange {
         // connection.
         let mut needs_new_connection =
             self.request.upgrade.is_some() || upstream.target.proxy_protocol.is_some();
+        let purpose = self.purpose(upstream);
         loop {
             let connection = if needs_new_connection {
-                let purpose = if self.request.upgrade.is_some() {
-                    Purpose::Upgrade
-                } else {
-                    Purpose::Requests
-                };
                 Box::pin(pool.fresh(
                     Some(self.endpoints()),
                     &upstream.target,
@@ -574,6 +571,7 @@ impl Exchange {
                 // been idle for too long.
                 pool.connection(
                     &upstream.target,
+                    purpose,
                     route.connect_timeout,
                     self.table.limits.head_bytes_max,
                     asked_at,
@@ -648,6 +646,20 @@ impl Exchange {
             // The pooled connection was stale, which is no failure of the upstream.
             needs_new_connection = true;
         }
+    }
+
+    /// Returns the kind of connection that this request needs.
+    #[inline]
+    fn purpose(&self, upstream: &Upstream) -> Purpose {
+        if self.request.upgrade.is_some() {
+            return Purpose::Upgrade;
+        }
+
+        let is_h2c = upstream.target.protocol == UpstreamProtocol::H2c;
+        if is_h2c && self.request.headers.need_http2() {
+            return Purpose::Grpc;
+        }
+        Purpose::Requests
     }
 
     /// Decides whether a request may try another upstream after its connection broke without a

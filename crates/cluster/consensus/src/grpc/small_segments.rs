@@ -25,7 +25,10 @@ pub async fn connect_with_segment_size(
     address: SocketAddr,
     bytes_max: u32,
 ) -> io::Result<TcpStream> {
-    let stream = socket(address, bytes_max)?.connect(address).await?;
+    let socket = socket(address, bytes_max)?;
+    twinsite_connector::source::bind(&SockRef::from(&socket), address);
+
+    let stream = socket.connect(address).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

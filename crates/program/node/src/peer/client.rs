@@ -129,11 +129,13 @@ impl PeerClient {
             removed: AtomicBool::new(false),
             raft: OnceLock::new(),
             dial,
-            addresses: ArcSwap::from_pointee(addresses(spec)),
+            addresses: ArcSwap::default(),
             connections: Mutex::default(),
             public_addresses: PublicAddresses::default(),
         };
-        Self(Arc::new(inner))
+        let client = Self(Arc::new(inner));
+        client.update(spec);
+        client
     }
 
     /// Sends the history and the disk of this consensus with every later call.
@@ -146,11 +148,17 @@ impl PeerClient {
         self.set_addresses(addresses(spec));
     }
 
-    /// Replaces the list of nodes.
+    /// Replaces the list of nodes. The list also decides the source address of all connections
+    /// that this process opens within the cluster.
     pub fn set_addresses(&self, new: BTreeMap<NodeId, SocketAddr>) {
         let old = self.0.addresses.load_full();
         if *old == new {
             return;
+        }
+
+        if let Some(own) = new.get(&self.0.me) {
+            let peers = new.values().map(SocketAddr::ip).collect();
+            twinsite_connector::source::set_peers(own.ip(), peers);
         }
         self.connections()
             .retain(|(node, _), _| old.get(node) == new.get(node));

@@ -120,18 +120,19 @@ impl Pool {
     pub(crate) async fn connection(
         &self,
         target: &Arc<ConnectTarget>,
+        purpose: Purpose,
         timeout: Duration,
         head_bytes_max: u32,
         now: Instant,
     ) -> Result<Connection, ConnectError> {
-        if let Some(sender) = self.take_pooled(target, now) {
+        if let Some(sender) = self.take_pooled(target, purpose, now) {
             return Ok(Connection {
                 sender,
                 reused: true,
             });
         }
         // Boxed only when needed. Inline, this state would be moved with every request.
-        Box::pin(self.connect(target, timeout, head_bytes_max)).await
+        Box::pin(self.connect(target, purpose, timeout, head_bytes_max)).await
     }
 
     /// Opens a connection, or shares the HTTP/2 connection that another request is opening. A
@@ -145,10 +146,11 @@ impl Pool {
     async fn connect(
         &self,
         target: &Arc<ConnectTarget>,
+        purpose: Purpose,
         timeout: Duration,
         head_bytes_max: u32,
     ) -> Result<Connection, ConnectError> {
-        if self.connector.may_speak_http2(target) {
+        if purpose == Purpose::Grpc || self.connector.may_speak_http2(target) {
             // One HTTP/2 connection can serve many requests. So they take turns: the first
             // connects, and the others then find its connection in the pool.
             let connect_lock = Rc::clone(
@@ -165,7 +167,7 @@ impl Pool {
             let _turn = tokio::time::timeout(timeout, connect_lock.lock())
                 .await
                 .map_err(late)?;
-            if let Some(sender) = self.take_pooled(target, Instant::now()) {
+            if let Some(sender) = self.take_pooled(target, purpose, Instant::now()) {
                 return Ok(Connection {
                     sender,
                     reused: true,
@@ -175,11 +177,11 @@ impl Pool {
             // The wait for the turn counts towards the connect timeout.
             let left = timeout.saturating_sub(begun.elapsed());
             return self
-                .fresh(None, target, Purpose::Requests, left, head_bytes_max)
+                .fresh(None, target, purpose, left, head_bytes_max)
                 .await;
         }
 
-        self.fresh(None, target, Purpose::Requests, timeout, head_bytes_max)
+        self.fresh(None, target, purpose, timeout, head_bytes_max)
             .await
     }
 
@@ -248,12 +250,21 @@ impl Pool {
     }
 
     /// Returns an HTTP/2 connection with a free stream, or else the newest usable idle connection.
-    fn take_pooled(&self, target: &Arc<ConnectTarget>, now: Instant) -> Option<Sender> {
+    fn take_pooled(
+        &self,
+        target: &Arc<ConnectTarget>,
+        purpose: Purpose,
+        now: Instant,
+    ) -> Option<Sender> {
         if !target.protocol.is_default()
             && let Some(multiplexed) = self.multiplexed.borrow().get(target)
             && let Some(pooled) = multiplexed.iter().find(|it| it.has_free_stream())
         {
             return Some(Sender::Http2(pooled.share()));
+        }
+
+        if purpose == Purpose::Grpc {
+            return None;
         }
 
         let mut idle = self.idle.borrow_mut();
@@ -366,15 +377,18 @@ mod tests {
 
             let pool = Pool::new(DialMap::default());
             let made = pool
-                .connection(&target, SOON, 1024, Instant::now())
+                .connection(&target, Purpose::Requests, SOON, 1024, Instant::now())
                 .await
                 .unwrap();
             assert!(!made.reused);
 
             give_back(&pool, &target, made.sender);
-            assert!(pool.take_pooled(&other, Instant::now()).is_none());
+            assert!(
+                pool.take_pooled(&other, Purpose::Requests, Instant::now())
+                    .is_none()
+            );
             let kept = pool
-                .connection(&target, SOON, 1024, Instant::now())
+                .connection(&target, Purpose::Requests, SOON, 1024, Instant::now())
                 .await
                 .unwrap();
             assert!(kept.reused && pool.idle.borrow()[&target].is_empty());
@@ -384,7 +398,8 @@ mod tests {
                 entry.since = Instant::now().checked_sub(IDLE_MAX).unwrap();
             }
             assert!(
-                pool.take_pooled(&target, Instant::now()).is_none(),
+                pool.take_pooled(&target, Purpose::Requests, Instant::now())
+                    .is_none(),
                 "its server may be about to close it"
             );
         };

@@ -33,6 +33,11 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     has_type(headers, &["application/grpc"])
 }
 
+/// Whether a request is gRPC proper. gRPC-Web works over HTTP/1.1 too.
+pub(crate) fn needs_http2(headers: &HeaderMap) -> bool {
+    is_grpc(headers) && !has_type(headers, &["application/grpc-web"])
+}
+
 /// Whether the body of a response with these headers may be quiet.
 pub(crate) fn may_be_quiet(headers: &HeaderMap) -> bool {
     has_type(headers, &["application/grpc", "text/event-stream"])

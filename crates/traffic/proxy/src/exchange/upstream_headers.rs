@@ -158,6 +158,12 @@ impl UpstreamHeaders {
         lines.any(|line| line.as_bytes().starts_with(media_type.as_bytes()))
     }
 
+    /// Whether the request is a gRPC call, which HTTP/1.1 cannot carry.
+    pub(crate) fn need_http2(&self) -> bool {
+        let (Self::Original(headers, _) | Self::Edited(headers)) = self;
+        super::streams::needs_http2(headers)
+    }
+
     pub(crate) fn write_to(&self, sink: &mut impl HeaderSink) {
         match self {
             Self::Original(headers, forwarded) => forwarded.write_to(headers, sink),

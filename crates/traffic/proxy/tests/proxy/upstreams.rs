@@ -151,6 +151,23 @@ async fn an_upstream_without_http2_falls_back_to_http1() {
 }
 
 #[tokio::test]
+async fn grpc_never_falls_back_to_http1() {
+    let one = upstream("one").await;
+    let bench = TestProxy::with(&[("one", one)], speaks(UpstreamProtocol::H2c)).await;
+    let call =
+        |kind: &str| get("/web/").replace("Host:", &format!("Content-Type: {kind}\r\nHost:"));
+
+    // The first call leaves an HTTP/1.1 connection in the pool.
+    for _ in 0..5 {
+        let answer = ask(bench.own, &call("application/grpc-web")).await;
+        assert!(answer.contains("GET /web/ HTTP/1.1"), "{answer}");
+
+        let answer = ask(bench.own, &call("application/grpc")).await;
+        assert!(!answer.contains("GET /web/ HTTP/1.1"), "{answer}");
+    }
+}
+
+#[tokio::test]
 async fn a_tls_upstream_is_used_and_verified() {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["meet.internal".to_owned()]).unwrap();

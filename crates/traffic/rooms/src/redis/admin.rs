@@ -395,6 +395,12 @@ impl RedisAdmin {
         self.set("replica-announce-port", &self.at.port().to_string())
             .await?;
 
+        // The primary's firewall admits only that address. Redis 6 lacks the setting, and connects
+        // from the first address of its `bind`.
+        let source = self.at.ip().to_string();
+        self.rejection(&["CONFIG", "SET", "bind-source-addr", &source])
+            .await?;
+
         // A replica with a full disk would exit, and lose the only other copy. Redis 6 lacks the
         // setting.
         self.rejection(&["CONFIG", "SET", "replica-ignore-disk-write-errors", "yes"])

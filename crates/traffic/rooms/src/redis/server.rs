@@ -154,13 +154,14 @@ impl RedisServer {
     }
 
     async fn connect_to(&self, address: SocketAddr) -> Result<RedisStream, StoreDownReason> {
-        let stream = TcpStream::connect(address)
-            .await
-            .map_err(|error| match error.kind() {
-                std::io::ErrorKind::ConnectionRefused => StoreDownReason::Refused,
-                std::io::ErrorKind::TimedOut => StoreDownReason::ConnectTimeout,
-                _ => StoreDownReason::Closed,
-            })?;
+        let stream =
+            twinsite_connector::source::connect(address)
+                .await
+                .map_err(|error| match error.kind() {
+                    std::io::ErrorKind::ConnectionRefused => StoreDownReason::Refused,
+                    std::io::ErrorKind::TimedOut => StoreDownReason::ConnectTimeout,
+                    _ => StoreDownReason::Closed,
+                })?;
 
         // Commands are small and each waits for its answer.
         let _ = stream.set_nodelay(true);

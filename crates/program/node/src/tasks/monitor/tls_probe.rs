@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use twinsite_connector::crypto_provider;
+use twinsite_connector::source;
 use twinsite_consensus::grpc::{CertificateClock, connect_with_segment_size};
 use twinsite_model::{ClusterName, WallTime};
 use twinsite_node_config::identity::{TlsCredentials, server_name};
@@ -175,7 +176,7 @@ impl TlsProbe {
 
     async fn attempt_pair(&self, address: SocketAddr, timeout: Duration) -> PairOutcome {
         let began = Instant::now();
-        let large = self.attempt_handshake(&self.connector, TcpStream::connect(address));
+        let large = self.attempt_handshake(&self.connector, source::connect(address));
         let small = self.attempt_handshake(
             &self.small_connector,
             connect_with_segment_size(address, SMALL_SEGMENT_BYTES),
@@ -203,7 +204,7 @@ impl TlsProbe {
 
     /// Whether an ordinary handshake times out. It costs half as much as [`Self::probe`].
     pub(crate) async fn times_out(&self, address: SocketAddr, timeout: Duration) -> bool {
-        let large = self.attempt_handshake(&self.connector, TcpStream::connect(address));
+        let large = self.attempt_handshake(&self.connector, source::connect(address));
         tokio::time::timeout(timeout, large).await.is_err()
     }
 

@@ -65,7 +65,7 @@ impl RelayDialer for PeerDialer {
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let mut attempts = FuturesUnordered::new();
     loop {
-        attempts.push(TcpStream::connect(address));
+        attempts.push(twinsite_connector::source::connect(address));
         if let Ok(Some(result)) = tokio::time::timeout(ATTEMPT_INTERVAL, attempts.next()).await {
             return result;
         }
