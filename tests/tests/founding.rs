@@ -9,6 +9,7 @@ mod exclusions;
 mod hosts;
 pub(crate) mod name_server;
 mod names;
+mod one_site;
 mod operate;
 mod ovh;
 mod services;
@@ -58,6 +59,12 @@ impl Hosts {
         }
     }
 
+    /// Copies each host's files from a cluster's folder, as the guide does it by hand.
+    fn copy_folder(&self, folder: &str) {
+        let spec = self.run(DESK, &format!("cat {folder}/cluster.toml"));
+        self.copy_files(&copy_commands(folder, &spec));
+    }
+
     /// Starts the meeting instances and every host, and returns the status once the address has an
     /// owner.
     fn start_all(&self, start: &str, ask: &str) -> Value {
@@ -78,7 +85,7 @@ impl Hosts {
     /// uses the staging server.
     fn check_the_files_for_ovh(&self, command: &str) {
         let command = format!(
-            "mkdir ovh && cd ovh && {} --acme-directory staging",
+            "mkdir ovh && cd ovh && cp ../provider/ovh.conf . && {} --acme-directory staging",
             command.trim()
         );
         self.run(DESK, &command);
@@ -266,6 +273,20 @@ impl Hosts {
     }
 }
 
+/// Returns the guide's command that copies a host's files, for each node of a specification.
+pub(crate) fn copy_commands(folder: &str, spec: &str) -> String {
+    let guide = include_str!("../../docs/guides/deploy.md");
+    let example = guide.lines().find(|line| line.starts_with("scp ")).unwrap();
+
+    let spec = twinsite_model::spec::stored_from_toml(spec).unwrap();
+    let commands = spec.nodes.iter().map(|node| {
+        example
+            .replace("meet/hosts/gra-1", &format!("{folder}/hosts/{}", node.name))
+            .replace("10.1.0.1", &node.peer.ip().to_string())
+    });
+    commands.collect::<Vec<_>>().join("\n")
+}
+
 /// Returns the shell blocks in one section of the guide.
 fn commands(page: &str, heading: &str) -> Vec<String> {
     let (_, section) = page
@@ -391,7 +412,8 @@ mod sample {
         for host in hosts.founders {
             hosts.lose(host);
         }
-        hosts.copy_files(&hosts.run(DESK, "twinsite restore --folder meet"));
+        hosts.run(DESK, "twinsite restore --folder meet");
+        hosts.copy_folder("meet");
         let after = hosts.start_all(&start, &ask);
         assert!(
             owner(&after) > owner(&status),

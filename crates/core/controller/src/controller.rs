@@ -416,7 +416,7 @@ impl Controller {
         if let Some(leader_term) = &mut self.leader_term {
             leader_term.health_votes.count_again(changes.verdicts);
             leader_term.health_votes.forget(&changes.replaced);
-            if changes.writers {
+            if changes.writers || changes.application {
                 leader_term.routes.invalidate_all();
             }
         }

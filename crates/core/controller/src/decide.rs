@@ -4,13 +4,14 @@
 //! A new leader has *settled* once every live node has had time to report.
 
 use crate::controller::{Controller, EvaluationScope};
+use crate::duties::application::{self, ApplicationDecision};
 use crate::duties::leadership::TransferDecision;
 use crate::duties::{drills, format, longer_leases, pause, rooms, writers};
 use crate::evidence::leader_term::{FailedTask, Subject};
 use crate::evidence::view::View;
 use crate::evidence::{grade, site_health};
 use crate::feedback::notice::{Alarm, Notice};
-use crate::feedback::{alarms, certificates};
+use crate::feedback::{alarms, certificates, problems};
 use crate::input::ControllerEffect;
 use crate::moves::placement::{self, PlacementDecision};
 use crate::moves::spare::{self, SpareDecision};
@@ -74,6 +75,7 @@ impl Controller {
                 pass.choose_redis_primary();
                 pass.propose_verdicts();
                 pass.choose_writers();
+                pass.place_application();
             }
             EvaluationScope::Everything => {
                 for ip in &spec.floating_ips {
@@ -84,6 +86,7 @@ impl Controller {
                 pass.choose_redis_primary();
                 pass.propose_verdicts();
                 pass.choose_writers();
+                pass.place_application();
                 pass.judge_entrances();
                 pass.record_late_arrivals();
                 pass.maintain_state();
@@ -288,6 +291,29 @@ impl EvaluationPass<'_> {
         let commands = writers::commands(&view);
         if !commands.is_empty() {
             self.propose(&Subject::Writers, commands);
+        }
+    }
+
+    /// Decides at which site an application with `policy.one_site` runs.
+    fn place_application(&mut self) {
+        let Some(view) = self.view_unless_busy(&Subject::Application) else {
+            return;
+        };
+
+        let mut worse_since = None;
+        match application::decide(&view, view.leader_term.duties.application_worse_since) {
+            ApplicationDecision::Stay => {}
+            ApplicationDecision::Wait { since, until } => {
+                worse_since = Some(since);
+                self.wake_at(Some(until));
+            }
+            ApplicationDecision::Move(command) => {
+                self.propose(&Subject::Application, vec![*command]);
+            }
+        }
+
+        if let Some(leader_term) = &mut self.controller.leader_term {
+            leader_term.duties.application_worse_since = worse_since;
         }
     }
 
@@ -542,6 +568,9 @@ impl EvaluationPass<'_> {
         conditions.extend(certificates::alarm(view));
         conditions.extend(certificates::order_alarms(view));
         conditions.extend(alarms::kept_during_moves(view));
+        for expected in problems::conditions_before_start(view, self.controller.me) {
+            conditions.remove(&expected);
+        }
         if !alarms::hears_majority(view, self.controller.me) {
             // The other voters may have another leader, and this node's state may be outdated. So
             // this node raises no new critical alarm.

@@ -1,5 +1,6 @@
 //! The leader's duties besides moves.
 
+pub(crate) mod application;
 pub(crate) mod drills;
 pub(crate) mod entrances;
 pub(crate) mod format;

@@ -1,5 +1,6 @@
 //! The inputs of a decision, and the judgements that follow directly from the nodes' reports.
 
+pub(crate) mod application;
 pub(crate) mod clock;
 pub(crate) mod contact;
 pub(crate) mod grade;

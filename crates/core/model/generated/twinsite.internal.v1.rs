@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69, 73, 74"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69, 73, 74, 75"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -179,6 +179,9 @@ pub mod log_proposal {
         /// Since format 19. Makes a spare address visit every candidate again.
         #[prost(message, tag = "74")]
         RequestRehearsal(super::RequestRehearsal),
+        /// Since format 20. Sends all HTTP clients to the upstreams of another site.
+        #[prost(message, tag = "75")]
+        MoveApplication(super::MoveApplication),
     }
 }
 /// Marks the results of a spare address as outdated.
@@ -294,6 +297,16 @@ pub struct ForgetLongerLeases {
     /// The revision at which the specification last changed. The command has no effect at another.
     #[prost(uint64, tag = "1")]
     pub spec_changed: u64,
+}
+/// Sends all HTTP clients to the upstreams of another site.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveApplication {
+    /// The site.
+    #[prost(string, tag = "1")]
+    pub to: ::prost::alloc::string::String,
+    /// The reason, in one line.
+    #[prost(string, tag = "2")]
+    pub why: ::prost::alloc::string::String,
 }
 /// Chooses the one server of a route with `primary_only`. The other servers lose their clients.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -990,6 +1003,12 @@ pub struct Snapshot {
     pub former_public_addresses: ::prost::alloc::vec::Vec<
         ::prost::alloc::string::String,
     >,
+    /// Since format 20. The upstreams of the founding that have never been healthy, in the order of their names.
+    #[prost(string, repeated, tag = "44")]
+    pub unstarted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Since format 20. With `policy.one_site`, the site whose upstreams get all HTTP clients.
+    #[prost(string, optional, tag = "43")]
+    pub application_site: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The one server of a route with `primary_only`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2,6 +2,7 @@
 //! the same state on every node. A rejected command changes nothing but the cluster's time.
 
 mod acme;
+mod application_site;
 mod automation;
 mod clock;
 mod drills;
@@ -200,6 +201,7 @@ impl State {
                 self.record_incarnation(*node, recorded)
             }
             Command::SetVerdicts { verdicts } => self.set_verdicts(now, verdicts),
+            Command::MoveApplication { to, why } => Ok(self.move_application(to, why)),
             Command::ChooseWriter { route, upstream } => {
                 self.choose_writer(revision, route, upstream)
             }

@@ -700,6 +700,8 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
                 .collect(),
             retired_nodes,
             former_public_addresses: Vec::new(),
+            unstarted: std::collections::BTreeSet::new(),
+            application_site: None,
             verdicts: verdicts.into(),
             drains: drains.into(),
             floating_ips: floating_ips.into(),

@@ -6,7 +6,7 @@ use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
     DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId,
-    Revision, RoomKey, RouteName, SessionToken, Token, UpstreamName,
+    Revision, RoomKey, RouteName, SessionToken, SiteName, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
 use crate::redis::RedisCommand;
@@ -389,6 +389,12 @@ pub enum Command {
     },
     /// Marks the results of a spare address as outdated, so that it visits every candidate again.
     RequestRehearsal { spare: FloatingIpName },
+    /// Sends all HTTP clients to the upstreams of another site.
+    MoveApplication {
+        to: SiteName,
+        /// The reason, in one line.
+        why: String,
+    },
 }
 
 /// A verdict to record.
@@ -441,6 +447,7 @@ impl Command {
                 reason: Reason::Rehearsal,
                 ..
             } => Format::MOVE_RESULTS,
+            Self::MoveApplication { .. } => Format::ONE_SITE,
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,
             Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => {

@@ -6,7 +6,7 @@ use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
     DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, PrimaryToken,
-    ProviderCallId, RoomKey, RouteName, SessionToken, Token, UpstreamName,
+    ProviderCallId, RoomKey, RouteName, SessionToken, SiteName, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
 use crate::redis::{RedisLoss, RedisMode};
@@ -39,6 +39,12 @@ pub enum Event {
         upstream: UpstreamName,
         /// Whether the server gets connections. Before that, the other servers lose their clients.
         is_active: bool,
+    },
+    /// All HTTP clients now use the upstreams of another site.
+    ApplicationMoved {
+        to: SiteName,
+        /// The reason, in one line.
+        why: String,
     },
     /// A trial of a specification began or ended.
     TrialChanged(Trial),

@@ -62,8 +62,11 @@ impl Format {
     /// Adds the result of the last move of each address to each node, spare addresses, failover by
     /// DNS, `media_nodes`, the text that a probe expects, and connect timeouts above a minute.
     pub const MOVE_RESULTS: Self = Self(19);
+    /// Adds applications that run at one site at a time, `media.server`, and the record of upstreams
+    /// that have not been started yet.
+    pub const ONE_SITE: Self = Self(20);
     /// The newest format that this program reads and writes.
-    pub const NEWEST: Self = Self::MOVE_RESULTS;
+    pub const NEWEST: Self = Self::ONE_SITE;
 
     /// Returns the newest format that a version of the program reads: 18 for `0.18.2`. Returns
     /// `None` for a version whose number does not tell.

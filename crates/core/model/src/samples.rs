@@ -6,12 +6,16 @@
 
 mod acme;
 mod move_results;
+mod first_start;
+mod one_site;
 mod requests;
 mod states;
 mod web;
 
 pub(crate) use acme::*;
 pub(crate) use move_results::*;
+pub(crate) use first_start::*;
+pub(crate) use one_site::*;
 pub(crate) use requests::*;
 pub(crate) use states::*;
 pub(crate) use web::{spec_with_passwords, spec_with_rewrites};
@@ -727,6 +731,8 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         .chain([("begin-with-close", switchover_with_close())])
         .chain(commands_of_format_18())
         .chain(commands_of_format_19())
+        .chain(commands_of_format_20())
+        .chain([command_with_meeting_server()])
         .map(proposal)
         .chain([("resume-if-unchanged", conditional_proposal())])
         .collect()

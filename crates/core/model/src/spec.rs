@@ -40,7 +40,7 @@ pub use drills::{BlockedWindow, Day, DayTime, DayTimeError, DrillsSpec};
 pub use dynamic::{DYNAMIC_ADDRESSES_MAX, ResolvedAddresses};
 pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
 pub use health::{HealthSpec, PROBES_PER_SECOND_MAX, ProbeKind, ProbeOverrides, ProbeSettings};
-pub use media::{MediaPlan, MediaSpec};
+pub use media::{MediaPlan, MediaSpec, MeetingServer};
 pub use names::NEW_RECORD_TTL;
 pub use parse::{
     SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, stored_from_json, stored_from_toml,
@@ -50,6 +50,7 @@ pub use policy::PolicySpec;
 pub use proxy::ProxySpec;
 pub use redis::{RedisSentinelSpec, RedisServerSpec, RedisSpec};
 pub use routes::basic_auth::BasicAuthSpec;
+pub use routes::closed_pages::{SWAPS_UNDONE_MAX, TextSwap};
 pub use routes::conditions::MatchSpec;
 pub use routes::error_page::ErrorPageSpec;
 pub use routes::files::{FileCondition, FileEncoding, FilesSpec};
@@ -60,7 +61,7 @@ pub use routes::path::{
 };
 pub use routes::pattern::{Pattern, PatternError};
 pub use routes::regex::{RegexError, RegexPattern};
-pub use routes::rewrite::{RewriteAction, RewriteSpec, STRIPS_UNDONE_MAX};
+pub use routes::rewrite::{RewriteAction, RewriteSpec};
 pub use routes::route::{
     Balance, Compression, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky,
 };
@@ -82,6 +83,7 @@ use crate::ids::{ClusterName, FloatingIpName, NodeId, NodeName, SiteName, Upstre
 use crate::timing::{Profile, Timing};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// The newest version of the specification's format that this program reads.
@@ -180,7 +182,9 @@ impl ClusterSpec {
     /// Each format includes all earlier ones. The checks therefore run from the newest format to
     /// the oldest, and the first match covers every other setting.
     pub(crate) fn required_format(&self) -> Format {
-        if self.is_of_format_19() {
+        if self.policy.one_site || self.media.server.is_some() {
+            Format::ONE_SITE
+        } else if self.is_of_format_19() {
             Format::MOVE_RESULTS
         } else if self.is_of_format_18() {
             Format::ROUTE_OUTAGES
@@ -397,6 +401,32 @@ impl ClusterSpec {
 
     pub fn floating_ip(&self, name: &FloatingIpName) -> Option<&FloatingIpSpec> {
         self.floating_ips.iter().find(|ip| ip.name == *name)
+    }
+
+    /// Returns all IP addresses that the specification gives a node's host. Some may repeat.
+    pub fn addresses_of<'a>(&'a self, node: &'a NodeSpec) -> impl Iterator<Item = IpAddr> {
+        let listeners = [&node.peer, &node.api]
+            .into_iter()
+            .chain(&node.http)
+            .chain(&node.https);
+        let redis = self.redis_server(node.id).map(|server| &server.address);
+        let addresses = listeners.chain(redis).map(SocketAddr::ip);
+        addresses
+            .chain(node.public_addresses.iter().copied())
+            .filter(|address| !address.is_unspecified())
+    }
+
+    /// Whether an upstream has one of a node's addresses. Only the host itself knows of further
+    /// addresses, and of host names.
+    pub fn is_on_host(&self, upstream: &UpstreamSpec, node: &NodeSpec) -> bool {
+        let address = upstream.address.parse::<SocketAddr>();
+        address.is_ok_and(|address| self.addresses_of(node).any(|own| own == address.ip()))
+    }
+
+    /// Whether an upstream is at a node's site, and is not known to be on another node's host.
+    pub fn may_be_on_host(&self, upstream: &UpstreamSpec, node: &NodeSpec) -> bool {
+        let is_elsewhere = || self.nodes.iter().any(|it| self.is_on_host(upstream, it));
+        self.is_on_host(upstream, node) || (upstream.site == node.site && !is_elsewhere())
     }
 
     /// The nodes that may own a floating IP.

@@ -1,5 +1,6 @@
 //! The replicated state. Every node holds the same value at the same revision.
 
+pub mod application_site;
 pub mod closure;
 pub mod failover_stats;
 pub mod failures;
@@ -115,10 +116,14 @@ pub struct State {
     pub former_public_addresses: Vec<IpAddr>,
     /// The agreed health of each upstream.
     pub verdicts: SharedMap<UpstreamName, VerdictRecord>,
+    /// The upstreams of the founding that have never been healthy.
+    pub unstarted: BTreeSet<UpstreamName>,
     /// Upstreams that an operator is draining.
     pub drains: SharedMap<UpstreamName, Drain>,
     /// The chosen server of each route with `primary_only`.
     pub writers: SharedMap<RouteName, Writer>,
+    /// The site whose upstreams get all HTTP clients; `None` without `policy.one_site`.
+    pub application_site: Option<SiteName>,
     /// The owner and the running operation of each floating IP.
     pub floating_ips: SharedMap<FloatingIpName, FloatingIpState>,
     /// Changes of owner so far, of all floating IPs but spares: the epoch of [`State::session_token`].
@@ -347,9 +352,11 @@ impl Default for State {
             retired_nodes: BTreeSet::new(),
             retired_names: BTreeMap::new(),
             former_public_addresses: Vec::new(),
+            unstarted: BTreeSet::new(),
             verdicts: SharedMap::new(),
             drains: SharedMap::new(),
             writers: SharedMap::new(),
+            application_site: None,
             floating_ips: SharedMap::new(),
             moves: Epoch(0),
             pause: None,

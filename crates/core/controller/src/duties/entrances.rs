@@ -70,7 +70,7 @@ impl EntranceJudge {
 
         // A closure makes clients reconnect, so a brief deficit causes none. Two nodes also need a
         // round of probes to notice the same failure.
-        let long_delay = view.timing.detection_time().max(view.index.probe_round());
+        let long_delay = view.long_delay();
         let before = before.unwrap_or_else(|| History::new(view.now));
         let history = self.histories.entry(ip.name.clone()).or_insert(before);
 

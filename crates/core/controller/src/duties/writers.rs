@@ -121,7 +121,7 @@ fn awaits_move(view: &View<'_>, route: &TcpRouteSpec) -> bool {
         return false;
     };
 
-    let long_delay = view.timing.detection_time().max(view.index.probe_round());
+    let long_delay = view.long_delay();
     let record = state.verdicts.get(writer);
     let is_recent = record.is_some_and(|it| view.wall().since(it.since) < MOVE_DELAYS * long_delay);
 

@@ -79,6 +79,8 @@ pub(crate) struct Changes {
     /// Upstreams whose name no longer means the same server.
     pub(crate) replaced: Vec<UpstreamName>,
     pub(crate) writers: bool,
+    /// Whether the application site has changed, or the drains that may move it.
+    pub(crate) application: bool,
 }
 
 impl Index {
@@ -96,6 +98,8 @@ impl Index {
 
         let before = std::mem::replace(&mut self.state, Arc::new(state.clone()));
         changes.writers = before.writers != state.writers;
+        changes.application = before.application_site != state.application_site
+            || (state.application_site.is_some() && !before.drains.ptr_eq(&state.drains));
         if changes.spec {
             self.rebuild(spec, state);
             if let Some(former) = &before.spec {

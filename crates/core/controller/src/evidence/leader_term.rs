@@ -62,6 +62,8 @@ pub(crate) struct DutyState {
     pub(crate) outages: OutageMeter,
     pub(crate) trial: TrialJudge,
     pub(crate) entrances: EntranceJudge,
+    /// The time since which another site would serve the application better.
+    pub(crate) application_worse_since: Option<BootTime>,
     /// The rooms that nodes have reported since the last maintenance.
     pub(crate) rooms_in_use: BTreeSet<RoomKey>,
     pub(crate) rooms_maintained_at: BootTime,

@@ -9,15 +9,15 @@ mod judgement;
 mod table;
 
 pub(crate) use judgement::{RouteFault, RouteState};
-pub(crate) use table::RouteTable;
+pub(crate) use table::{Pool, RouteTable};
 
+use super::application::{better_site, upstreams_in_use};
 use super::view::View;
 use crate::report::{FailedProbes, FaultKind, NodeReport, ProbeReply, RouteView};
 use judgement::{Checks, judge};
 use std::collections::{BTreeMap, BTreeSet};
-use table::Pool;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{FloatingIpName, NodeId, RouteId};
+use twinsite_model::{FloatingIpName, NodeId, RouteId, UpstreamName};
 
 /// Maximum number of an address's routes that get alarms and outages of their own at one time.
 pub(crate) const LISTED_ROUTES_MAX: usize = 16;
@@ -114,7 +114,9 @@ impl RouteStates {
         let mut states = TroubledRoutes::new();
 
         let failing = view.leader_term.health_votes.failing(report.node);
-        for pool in failing.flat_map(|upstream| view.index.routes.pools_watching(upstream)) {
+        let pools = failing.flat_map(|upstream| view.index.routes.pools_watching(upstream));
+        let mut judged = BTreeSet::new();
+        for pool in pools.filter(|pool| judged.insert(pool.id)) {
             let checks = self.pool_checks(view, report, pool);
             if matches!(checks, Checks::Pass | Checks::Incomplete) {
                 continue;
@@ -172,9 +174,33 @@ impl RouteStates {
             };
         }
 
+        // The upstreams of other sites count only if the application would move there.
+        if let Some(site) = &view.state.application_site
+            && pool.is_at_one_site
+        {
+            let checks = self.sum_of_votes(view, node, pool, upstreams_in_use(view, pool, site));
+            if checks == Checks::Pass {
+                return checks;
+            }
+            return better_site(view, node).map_or(checks, |better| {
+                self.sum_of_votes(view, node, pool, upstreams_in_use(view, pool, better.name))
+            });
+        }
+
+        self.sum_of_votes(view, node, pool, pool.upstreams.iter())
+    }
+
+    /// Sums up a node's votes on those upstreams of a pool that may get clients.
+    fn sum_of_votes<'a>(
+        &self,
+        view: &View<'_>,
+        node: NodeId,
+        pool: &Pool,
+        upstreams: impl Iterator<Item = &'a UpstreamName>,
+    ) -> Checks {
         let mut probes = FailedProbes::default();
         let mut is_complete = true;
-        for upstream in &pool.upstreams {
+        for upstream in upstreams {
             match view.leader_term.health_votes.get(node, upstream) {
                 None => is_complete = false,
                 Some(vote) if vote.healthy => return Checks::Pass,

@@ -4,9 +4,8 @@
 use super::view::View;
 use crate::report::StoreView;
 use crate::{Alarm, NoMoveReason, redis};
-use std::net::SocketAddr;
 use std::time::Duration;
-use twinsite_model::spec::{FloatingIpSpec, NodeSpec, UpstreamSpec};
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{NodeId, Owner, Verdict};
 
 /// Time that meeting servers may need to recover after a Redis outage, before the probes that show
@@ -93,18 +92,12 @@ pub(crate) fn reason_to_stay(view: &View<'_>, owner: &Owner) -> Option<NoMoveRea
 
 /// Returns the number of healthy HTTP upstreams that have the IP address of a node.
 pub(crate) fn healthy_on_host(view: &View<'_>, node: &NodeSpec) -> u32 {
-    let own = [node.peer.ip(), node.api.ip()];
-    let is_on_host = |upstream: &&UpstreamSpec| {
-        let address = upstream.address.parse::<SocketAddr>();
-        address.is_ok_and(|address| own.contains(&address.ip()))
-    };
-
     let count = view
         .spec
         .upstreams
         .iter()
         .filter(|upstream| upstream.site == node.site && !upstream.is_tcp())
-        .filter(is_on_host)
+        .filter(|upstream| view.spec.is_on_host(upstream, node))
         .filter(|upstream| view.state.verdict(&upstream.name) == Verdict::Healthy)
         .count();
     u32::try_from(count).unwrap_or(u32::MAX)

@@ -128,7 +128,6 @@ impl<'a> View<'a> {
         };
         let all = self.observers();
         let deciding = all.iter().filter(decides).copied().collect();
-        let long_delay = self.timing.detection_time().max(self.index.probe_round());
 
         // A cut that has closed an entrance has lasted that long already.
         let mut closures = self
@@ -139,7 +138,7 @@ impl<'a> View<'a> {
         let tie_delay = if closures.any(|closure| !closure.is_manual) {
             Duration::ZERO
         } else {
-            long_delay
+            self.long_delay()
         };
 
         Observers {
@@ -147,6 +146,11 @@ impl<'a> View<'a> {
             deciding,
             tie_delay,
         }
+    }
+
+    /// Returns the time for which a doubtful fault must last before the cluster acts on it.
+    pub(crate) fn long_delay(&self) -> Duration {
+        self.timing.detection_time().max(self.index.probe_round())
     }
 
     /// Returns the nodes that have a vote. An added node has none until it has caught up.

@@ -1,5 +1,7 @@
 //! Replicas behind a TCP route move no address. A failing local program does, within the back-off.
 
+mod application;
+mod first_start;
 mod writers;
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};

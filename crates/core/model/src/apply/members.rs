@@ -145,6 +145,10 @@ impl State {
         if format >= Format::ROUTE_OUTAGES {
             self.spec_before_trial = self.trial_base().cloned();
         }
+        // Only a cluster that has just been founded still has the first format.
+        if self.format == Format::FIRST && format >= Format::ONE_SITE {
+            self.record_unstarted_upstreams();
+        }
         self.format = format;
         Ok((Effect::Done, vec![Event::FormatRaised(format)]))
     }

@@ -309,6 +309,7 @@ impl State {
             };
         }
 
+        self.place_application(&spec);
         self.prune_acme(&spec);
         self.end_outages_of_removed(&spec);
         self.reopen_required_entrances(&spec);
@@ -329,6 +330,7 @@ impl State {
     fn forget_removed_upstreams_and_nodes(&mut self, spec: &Arc<ClusterSpec>) {
         let upstreams = self.upstream_index.names(spec);
         retain(&mut self.verdicts, |name, _| upstreams.contains(name));
+        self.unstarted.retain(|name| upstreams.contains(name));
         retain(&mut self.drains, |name, _| upstreams.contains(name));
         retain(&mut self.announced, |name, _| upstreams.contains(name));
         self.nodes.retain(|id, _| spec.node(*id).is_some());

@@ -1,6 +1,7 @@
 //! Unit and property tests of `State::apply`.
 
 mod acme;
+mod application_site;
 mod availability;
 mod clock;
 mod drills;

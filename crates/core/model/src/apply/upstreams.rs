@@ -86,6 +86,9 @@ impl State {
                 evidence: evidence.clone(),
             };
             self.verdicts.insert(new.upstream.clone(), record);
+            if health == Verdict::Healthy {
+                self.unstarted.remove(&new.upstream);
+            }
 
             let to = self.verdict(&new.upstream);
             events.push(Event::VerdictChanged {
@@ -101,6 +104,21 @@ impl State {
         } else {
             (Effect::Done, events)
         })
+    }
+
+    /// Whether the cluster has upstreams, of which none has ever been healthy.
+    pub fn has_never_served(&self) -> bool {
+        let upstreams = self.spec.as_ref().map_or(0, |spec| spec.upstreams.len());
+        upstreams > 0 && self.unstarted.len() == upstreams
+    }
+
+    /// Records the upstreams that are not healthy yet, as those that the operator still has to start.
+    pub(super) fn record_unstarted_upstreams(&mut self) {
+        let upstreams = self.spec.iter().flat_map(|spec| &spec.upstreams);
+        let names = upstreams.map(|upstream| upstream.name.clone());
+        self.unstarted = names
+            .filter(|name| matches!(self.verdict(name), Verdict::Unknown | Verdict::Unhealthy))
+            .collect();
     }
 
     /// Starts the drain of an upstream or changes its deadline; `None` ends the drain. A new

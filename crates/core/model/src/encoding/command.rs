@@ -203,6 +203,10 @@ pub(super) fn write(command: &Command) -> Wire {
         Command::RequestRehearsal { spare } => Wire::RequestRehearsal(wire::RequestRehearsal {
             spare: write_name(spare),
         }),
+        Command::MoveApplication { to, why } => Wire::MoveApplication(wire::MoveApplication {
+            to: write_name(to),
+            why: why.clone(),
+        }),
         Command::ChooseWriter { route, upstream } => Wire::ChooseWriter(wire::ChooseWriter {
             route: write_name(route),
             upstream: write_name(upstream),
@@ -446,6 +450,10 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         },
         Wire::RequestRehearsal(c) => Command::RequestRehearsal {
             spare: read_name(c.spare, "spare")?,
+        },
+        Wire::MoveApplication(c) => Command::MoveApplication {
+            to: read_name(c.to, "to")?,
+            why: c.why,
         },
         Wire::ChooseWriter(c) => Command::ChooseWriter {
             route: read_name(c.route, "route")?,

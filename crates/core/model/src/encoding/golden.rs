@@ -85,6 +85,11 @@ fn states() -> Vec<(&'static str, State)> {
         ("state-route-outages", samples::state_with_route_outages()),
         ("state-writer", samples::state_with_writer()),
         ("state-move-results", samples::state_with_move_results()),
+        (
+            "state-application-site",
+            samples::state_with_application_site(),
+        ),
+        ("state-unstarted", samples::state_with_unstarted_upstream()),
     ]
 }
 

@@ -60,6 +60,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
             .map(ToString::to_string)
             .collect(),
         verdicts: state.verdicts.iter().map(write_verdict).collect(),
+        unstarted: state.unstarted.iter().map(write_name).collect(),
         drains: state.drains.iter().map(write_drain).collect(),
         floating_ips: state.floating_ips.iter().map(write_floating_ip).collect(),
         moves: state.moves.0,
@@ -118,6 +119,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         trial: state.trial.as_ref().map(records::write_trial),
         spec_before_trial: state.spec_before_trial.as_deref().map(spec::write),
         writers: state.writers.iter().map(records::write_writer).collect(),
+        application_site: state.application_site.as_ref().map(ToString::to_string),
     }
 }
 
@@ -219,6 +221,17 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
         ));
     }
 
+    if format < Format::ONE_SITE && state.application_site.is_some() {
+        return Err(DecodeError::invalid(
+            "application_site",
+            "this format has none",
+        ));
+    }
+
+    if format < Format::ONE_SITE && !state.unstarted.is_empty() {
+        return Err(DecodeError::invalid("unstarted", "this format has none"));
+    }
+
     let has_route_outage = state.outages.iter().any(|outage| outage.route.is_some());
     let has_newer_trial = state.spec_before_trial.is_some()
         || state.trial.as_ref().is_some_and(|it| it.needs_confirmation);
@@ -305,6 +318,11 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         })?,
         former_public_addresses: read_former_addresses(&state.former_public_addresses)?,
         verdicts: table(state.verdicts, "verdicts", read_verdict)?.into(),
+        unstarted: table(state.unstarted, "unstarted", |name| {
+            Ok((read_name(name, "unstarted")?, ()))
+        })?
+        .into_keys()
+        .collect(),
         drains: table(state.drains, "drains", read_drain)?.into(),
         floating_ips: table(state.floating_ips, "floating_ips", read_floating_ip)?.into(),
         moves: Epoch(state.moves),
@@ -372,6 +390,10 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             .map(spec::read)
             .transpose()?,
         writers: table(state.writers, "writers", records::read_writer)?.into(),
+        application_site: state
+            .application_site
+            .map(|site| read_name(site, "application_site"))
+            .transpose()?,
         upstream_index: UpstreamIndex::default(),
     };
 

@@ -139,6 +139,8 @@ pub(crate) fn rich_state() -> State {
         retired_nodes: BTreeSet::from([NodeId(9), NodeId(10)]),
         retired_names: BTreeMap::new(),
         former_public_addresses: Vec::new(),
+        unstarted: BTreeSet::new(),
+        application_site: None,
         verdicts: SharedMap::from_iter([(upstream("gra-meet-1"), verdict)]),
         drains: SharedMap::from_iter([(upstream("gra-meet-2"), drain)]),
         floating_ips: SharedMap::from_iter([

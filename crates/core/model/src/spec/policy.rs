@@ -10,8 +10,12 @@ use std::time::Duration;
 #[serde(deny_unknown_fields, default)]
 pub struct PolicySpec {
     /// Log each automatic move as "would have ...", and do none. The cluster then also replaces no Redis primary
-    /// and no writer of a TCP route, closes no entrance, and restarts no instance.
+    /// and no writer of a TCP route, closes no entrance, restarts no instance, and keeps the site of `one_site`.
     pub observe_only: bool,
+    /// Send all HTTP clients to the upstreams of one site, for an application that cannot run twice. The clients
+    /// change sites together, when those upstreams fail the owner's probes or are drained.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub one_site: bool,
     /// Minimum number of healthy upstreams at the target's site for a move.
     pub healthy_upstreams_min: u32,
     /// The breaker's limit. After this many automatic failovers within `failover_window`, an
@@ -30,6 +34,7 @@ impl Default for PolicySpec {
     fn default() -> Self {
         Self {
             observe_only: false,
+            one_site: false,
             healthy_upstreams_min: 1,
             failovers_max: 2,
             failover_window: HumanDuration(Duration::from_hours(1)),

@@ -143,6 +143,11 @@ impl UpstreamTlsSpec {
 }
 
 impl UpstreamSpec {
+    /// Whether it reads the client's address from forwarded headers or a PROXY header.
+    pub fn trusts_senders(&self) -> bool {
+        !self.is_tcp() || self.proxy_protocol.is_some()
+    }
+
     /// Creates an upstream that uses HTTP/1.1 without TLS.
     pub fn new(name: UpstreamName, site: SiteName, address: String) -> Self {
         let protocol = UpstreamProtocol::default();

@@ -236,6 +236,20 @@ impl Proxy {
         }
     }
 
+    /// Whether an upstream must have no clients, because the application runs at another site.
+    pub fn is_standby(&self, name: &UpstreamName) -> bool {
+        let table = self.inner.table.load();
+        table.upstream(name).is_some_and(|it| it.is_standby)
+    }
+
+    /// Ends the tunnels and streams to an upstream that is a standby for the successor.
+    pub fn leave_standby(&self, name: &UpstreamName) {
+        if let Some(upstream) = self.inner.table.load().upstream(name) {
+            upstream.load.is_standby.store(true, Ordering::Relaxed);
+            upstream.load.set_given_up(true);
+        }
+    }
+
     /// Counts a tunnel of an earlier process. Returns `None` if its upstream is unknown.
     pub fn adopt_tunnel(&self, (name, room): &TunnelPlace) -> Option<AdoptedTunnel> {
         let upstream = self.inner.table.load().upstream(name)?.load.open(true);

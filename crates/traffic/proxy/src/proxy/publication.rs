@@ -67,11 +67,13 @@ impl Proxy {
         // the new one.
         self.inner.table.store(Arc::new(table.clone()));
         for upstream in affected_upstreams() {
+            let is_standby = &upstream.load.is_standby;
+            is_standby.store(upstream.is_standby, Ordering::Relaxed);
             upstream.load.set_given_up(table.gives_up(upstream));
         }
 
-        // Only a new specification rebuilds the table, and then all upstreams are affected. The
-        // specification may have removed upstreams, whose tunnels must close too.
+        // In a rebuilt table, all upstreams are affected. A new specification
+        // may have removed upstreams, whose tunnels must close too.
         if is_rebuilt {
             let loads: BTreeSet<_> = table
                 .upstreams

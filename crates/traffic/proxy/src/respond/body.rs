@@ -160,6 +160,11 @@ impl ResponseGuards {
             .is_some_and(|upstream| !upstream.load.is_lost())
     }
 
+    fn has_standby_upstream(&self) -> bool {
+        let upstream = self.upstream.as_ref();
+        upstream.is_some_and(|upstream| upstream.load.is_standby())
+    }
+
     /// Adds the reason for a failure to the access log entry.
     pub(crate) fn log_error(&mut self, error: &dyn Display) {
         if let Some(record) = self.log_record() {
@@ -438,6 +443,11 @@ impl ResponseBody {
                     if self.guards.poll_vanished(cx, watcher, from).is_ready() {
                         let error = BodyError::Silent(idle_timeout.elapsed());
                         return self.fail(cx, error.into());
+                    }
+
+                    // A download may finish, but a stream would keep its client at the former site.
+                    if *may_be_quiet && self.guards.has_standby_upstream() {
+                        return self.fail(cx, "the application has moved to another site".into());
                     }
                     ready!(idle_timeout.poll_expired(cx));
 

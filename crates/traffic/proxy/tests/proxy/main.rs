@@ -19,6 +19,7 @@ mod fixture;
 mod forwarding;
 mod maintenance;
 mod mixed_ports;
+mod one_site;
 mod outcomes;
 mod pooling;
 mod programs;

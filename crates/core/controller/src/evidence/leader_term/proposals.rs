@@ -36,6 +36,8 @@ pub(crate) enum Subject {
     Verdicts,
     /// The writers of TCP routes.
     Writers,
+    /// The application site.
+    Application,
     /// The announced addresses.
     Announced,
     /// The end of a pause.

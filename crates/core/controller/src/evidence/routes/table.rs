@@ -13,6 +13,8 @@ pub(crate) struct Pool {
     /// Whether only an upstream that passes its probe gets clients. Any other pool tries all
     /// upstreams when none passes.
     pub(crate) is_primary_only: bool,
+    /// Whether only its upstreams at the application site get clients.
+    pub(super) is_at_one_site: bool,
     pub(super) routes: Vec<RouteId>,
 }
 
@@ -23,8 +25,8 @@ pub(crate) struct RouteTable {
     pools: Vec<Pool>,
     /// The pool of each route; `None` for a route with files.
     routes: BTreeMap<RouteId, Option<usize>>,
-    /// The pools by their first upstream. A pool can fail only if that upstream does. A pool with
-    /// a writer is listed under each upstream, because it fails with any writer.
+    /// The pools by their first upstream. A pool can fail only if that upstream does. A pool that
+    /// uses only a writer or one site is listed under each upstream, because any may be in use.
     pools_by_upstream: BTreeMap<UpstreamName, Vec<usize>>,
     /// The port of each TCP route.
     tcp_ports: BTreeMap<RouteId, u16>,
@@ -68,38 +70,42 @@ impl RouteTable {
             } else {
                 named.clone()
             };
-            table.add_pool(upstreams, is_primary_only, routes);
+            let is_http = matches!(routes.first(), Some(RouteId::Http(_)));
+            table.add_pool(Pool {
+                id: table.pools.len(),
+                upstreams,
+                is_primary_only,
+                is_at_one_site: is_http && spec.policy.one_site,
+                routes,
+            });
         }
 
         table
     }
 
-    fn add_pool(
-        &mut self,
-        upstreams: Vec<UpstreamName>,
-        is_primary_only: bool,
-        routes: Vec<RouteId>,
-    ) {
-        if upstreams.is_empty() {
+    fn add_pool(&mut self, pool: Pool) {
+        if pool.upstreams.is_empty() {
             return;
         }
 
-        let id = self.pools.len();
-        let watched = if is_primary_only { upstreams.len() } else { 1 };
-        for upstream in &upstreams[..watched] {
+        let uses_all = !pool.is_primary_only && !pool.is_at_one_site;
+        let watched = if uses_all { 1 } else { pool.upstreams.len() };
+        for upstream in &pool.upstreams[..watched] {
             self.pools_by_upstream
                 .entry(upstream.clone())
                 .or_default()
-                .push(id);
+                .push(pool.id);
         }
+
+        let routes = pool.routes.iter();
         self.routes
-            .extend(routes.iter().map(|route| (route.clone(), Some(id))));
-        self.pools.push(Pool {
-            id,
-            upstreams,
-            is_primary_only,
-            routes,
-        });
+            .extend(routes.map(|route| (route.clone(), Some(pool.id))));
+        self.pools.push(pool);
+    }
+
+    /// Returns the pools that follow the application site.
+    pub(crate) fn pools_at_one_site(&self) -> impl Iterator<Item = &Pool> {
+        self.pools.iter().filter(|pool| pool.is_at_one_site)
     }
 
     /// Returns the upstreams of a route that forwards.

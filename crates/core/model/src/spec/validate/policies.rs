@@ -1,10 +1,10 @@
 //! Health checks, sessions, policy and proxy limits.
 
-use super::findings::{DAY, Findings, HOUR, MINUTE, MS, SECOND};
+use super::findings::{DAY, Findings, HOUR, MINUTE, MS, SECOND, key};
 use super::syntax::host_and_port;
 use crate::spec::{
     ClusterSpec, DrillsSpec, HealthSpec, PolicySpec, ProbeOverrides, ProxySpec, SessionStoreKind,
-    SessionsSpec,
+    SessionsSpec, unix_socket,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +26,32 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     check_policy(spec, &spec.policy, findings);
     check_proxy(&spec.proxy, findings);
     check_drills(&spec.drills, findings);
+    if spec.policy.one_site {
+        check_one_site(spec, findings);
+    }
+}
+
+/// Rejects the settings that would send clients to two sites in spite of `one_site`.
+fn check_one_site(spec: &ClusterSpec, findings: &mut Findings) {
+    for (index, route) in spec.routes.iter().enumerate() {
+        if route.all_sites {
+            findings.add(
+                key("route", index, &route.name, "all_sites"),
+                "it contradicts `policy.one_site`",
+                "remove one of the two",
+            );
+        }
+    }
+
+    for (index, upstream) in spec.upstreams.iter().enumerate() {
+        if !upstream.is_tcp() && unix_socket(&upstream.address).is_some() {
+            findings.add(
+                key("upstream", index, &upstream.name, "address"),
+                "each node opens a Unix socket on its own host, which contradicts `policy.one_site`",
+                "write HOST:PORT, or remove `one_site` if the application can run at both sites",
+            );
+        }
+    }
 }
 
 fn check_drills(drills: &DrillsSpec, findings: &mut Findings) {

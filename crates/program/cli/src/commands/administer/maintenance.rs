@@ -12,7 +12,7 @@ use crate::output;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use twinsite_api::{Client, v1};
-use twinsite_model::NodeId;
+use twinsite_model::{ClusterSpec, NodeId};
 use twinsite_node::tasks::Reloaded;
 
 /// `twinsite reload`.
@@ -44,7 +44,10 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
         let is_final = is_late
             || matches!(
                 load,
-                HostLoad::Carries(0) | HostLoad::Owns(_) | HostLoad::Entrance(_)
+                HostLoad::Carries(0)
+                    | HostLoad::Owns(_)
+                    | HostLoad::Entrance(_)
+                    | HostLoad::Application
             );
         if json && is_final {
             let carried = if let HostLoad::Carries(count) = load {
@@ -91,6 +94,8 @@ enum HostLoad {
     Owns(String),
     /// The host has a fixed entrance, which no operator has closed.
     Entrance(String),
+    /// An application with `one_site` may run on the host.
+    Application,
     Moving(String),
     /// A provider may still route the clients of this address to the host.
     Receives(String),
@@ -106,7 +111,13 @@ impl HostLoad {
         let load = Self::of(&response, node);
 
         // This program may be too old for the specification.
-        let spec = stored_spec(&response.state.unwrap_or_default().spec_json).ok();
+        let state = response.state.unwrap_or_default();
+        let spec = stored_spec(&state.spec_json).ok();
+        let runs_application = |spec| may_run_application(spec, &state.application_site, node);
+        if spec.as_ref().is_some_and(runs_application) {
+            return Ok(Self::Application);
+        }
+
         let users = spec.as_ref().and_then(|spec| {
             let host = spec.node(NodeId(node))?;
             Some(media_nodes::users_of_host(spec, host))
@@ -166,6 +177,14 @@ impl HostLoad {
     }
 }
 
+fn may_run_application(spec: &ClusterSpec, application_site: &str, node: u64) -> bool {
+    let Some(host) = spec.node(NodeId(node)) else {
+        return false;
+    };
+    let mut upstreams = spec.http_upstreams();
+    upstreams.any(|it| it.site.as_str() == application_site && spec.may_be_on_host(it, host))
+}
+
 impl std::fmt::Display for HostLoad {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -174,6 +193,11 @@ impl std::fmt::Display for HostLoad {
                 f,
                 "serves the fixed entrance {ip}; run `twinsite switchover --to OTHER-SITE --empty` \
                  first"
+            ),
+            Self::Application => write!(
+                f,
+                "is at the site of the application; run `twinsite switchover --to OTHER-SITE \
+                 --empty` first"
             ),
             Self::Moving(ip) => write!(f, "waits for the move of {ip}"),
             Self::Receives(ip) => write!(

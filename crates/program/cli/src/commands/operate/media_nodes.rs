@@ -47,7 +47,7 @@ pub(super) fn left_behind(
 pub(crate) fn users_of_host<'s>(spec: &'s ClusterSpec, node: &NodeSpec) -> Vec<&'s UpstreamSpec> {
     // A host name may lead to any host of its site.
     let may_run_there = |upstream: &UpstreamSpec| match upstream.address.parse::<SocketAddr>() {
-        Ok(_) => twinsite_node_config::firewall::runs_on_host(upstream, node),
+        Ok(_) => spec.is_on_host(upstream, node),
         Err(_) => upstream.site == node.site,
     };
 

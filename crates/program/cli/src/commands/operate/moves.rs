@@ -63,7 +63,11 @@ pub(crate) async fn run(
             .map(|spec| TcpServer::all(&spec, &state.upstreams))
             .unwrap_or_default();
         primaries.retain(|server| server.is_primary);
-        return show_plan(plan, &primaries, arguments.client.json, close);
+        let exit = show_plan(plan, &primaries, arguments.client.json, close)?;
+        if !arguments.client.json {
+            note_application(&state, &plan.target_name)?;
+        }
+        return Ok(exit);
     }
 
     let MoveReceipt {
@@ -142,12 +146,29 @@ async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, Cl
         if let Some(advice) = way_back(&operation) {
             output::line(&advice)?;
         }
+        if let Ok(response) = client.state().await {
+            note_application(&response.state.unwrap_or_default(), &operation.target_name)?;
+        }
     }
     Ok(if operation.outcome() == v1::Outcome::Verified {
         Exit::Done
     } else {
         Exit::Refused
     })
+}
+
+/// Says that an application with `one_site` does not follow the address to the node `target`.
+fn note_application(state: &v1::State, target: &str) -> Result<(), CliError> {
+    let site = &state.application_site;
+    let target = state.nodes.iter().find(|node| node.name == target);
+    let Some(target) = target.filter(|node| !site.is_empty() && node.site != *site) else {
+        return Ok(());
+    };
+
+    output::line(&format!(
+        "the application stays at {site}; `twinsite switchover --to {} --empty` moves it too",
+        target.site
+    ))
 }
 
 /// Returns the command that undoes a move whose clients were not seen to arrive.

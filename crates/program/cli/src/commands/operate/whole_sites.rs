@@ -25,6 +25,9 @@ const ROOMS_MOVE_OVER: Duration = Duration::from_mins(1);
 /// Time allowed for a change of the primary Redis, and the interval between two attempts.
 const REDIS_TIMEOUT: Duration = Duration::from_secs(30);
 const REDIS_INTERVAL: Duration = Duration::from_millis(500);
+/// Time allowed for a move of the application, and the interval between two checks.
+const APPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
+const APPLICATION_INTERVAL: Duration = Duration::from_millis(100);
 /// Time allowed for DNS caches to expire, and the interval between two checks.
 const CACHES_TIMEOUT: Duration = Duration::from_mins(10);
 const CACHES_INTERVAL: Duration = Duration::from_secs(1);
@@ -142,6 +145,9 @@ impl Steps<'_> {
         if !moves_media {
             self.empty_upstreams(to, &leaving).await?;
         }
+        if spec.policy.one_site {
+            self.wait_for_application(to).await?;
+        }
         if keeps_clients && !names.is_empty() {
             let others = spec.nodes.iter().filter(|node| node.site != *to);
             for node in others.filter(|node| node.kind.may_own()) {
@@ -180,6 +186,26 @@ impl Steps<'_> {
         }
 
         Ok(())
+    }
+
+    /// Waits until the drains have made the cluster move an application with `one_site`.
+    async fn wait_for_application(&mut self, to: &SiteName) -> Result<(), CliError> {
+        let deadline = Instant::now() + APPLICATION_TIMEOUT;
+        loop {
+            let site = state(&self.client).await?.application_site;
+            if site == to.as_str() {
+                let line = format!("the application runs at {to}");
+                return self.note(&line, json!({ "application_site": to }));
+            }
+
+            if Instant::now() >= deadline {
+                return Err(CliError::Refused(format!(
+                    "the application stays at {site}, because a route would fail at {to}; see \
+                     `twinsite upstream list`, then run this again"
+                )));
+            }
+            sleep(APPLICATION_INTERVAL).await;
+        }
     }
 
     /// Waits until no DNS cache should name a node outside the site `to`, for at most
@@ -299,6 +325,12 @@ impl Steps<'_> {
             if let Some(preferred) = spec.owner_sites(ip).first() {
                 self.move_to(ip, preferred).await?;
             }
+        }
+
+        let site = state(&self.client).await?.application_site;
+        if !site.is_empty() {
+            let line = format!("the application stays at {site}");
+            self.note(&line, json!({ "application_site": site }))?;
         }
 
         Ok(())

@@ -271,12 +271,16 @@ impl Predecessor {
                 close,
                 lost,
                 closed,
+                standbys,
             } => {
                 // A quiet stream, such as gRPC or server-sent events, may be silent for any time.
                 // Those of the `lost` upstreams end. So do all connections to the `closed` floating
                 // IPs, such as one that `switchover --close` has moved. `close` names the places
                 // whose tunnels end.
                 host.proxy.set_lost(&lost);
+                for upstream in &standbys {
+                    host.proxy.leave_standby(upstream);
+                }
                 host.proxy
                     .close_kept(|ip, _| ip.is_some_and(|ip| closed.contains(ip)))
                     .await;

@@ -49,6 +49,9 @@ pub(super) enum Response {
         lost: Vec<UpstreamName>,
         /// The addresses whose kept connections must close.
         closed: Vec<FloatingIpName>,
+        /// The upstreams that the application has left.
+        #[serde(default)]
+        standbys: Vec<UpstreamName>,
     },
     Tasks(Vec<TaskStatus>),
 }

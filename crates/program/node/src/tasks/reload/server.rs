@@ -152,6 +152,10 @@ fn review(
         return Response::Close(close);
     };
 
+    let in_use = silences.iter().map(|(upstream, _)| upstream);
+    let standbys = in_use.filter(|it| host.proxy.is_standby(it));
+    let standbys = standbys.cloned().collect();
+
     let mut lost = Vec::new();
     for (upstream, silence) in silences {
         let is_lost = host.proxy.adopt_activity(&upstream, silence);
@@ -164,6 +168,7 @@ fn review(
         close,
         lost,
         closed: closed_addresses(&node.raft.state(), node.me),
+        standbys,
     }
 }
 

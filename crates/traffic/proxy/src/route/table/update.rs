@@ -12,6 +12,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use twinsite_connector::ConnectTarget;
 use twinsite_model::spec::{FloatingIpSpec, RouteSpec, TcpRouteSpec, UpstreamSpec};
+use twinsite_model::state::application_site::site_of_route;
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{ClusterSpec, RouteName, SiteName, State, UpstreamName, Verdict, rendezvous};
 
@@ -28,7 +29,7 @@ pub(crate) struct TableUpdate {
     pub(crate) table: RoutingTable,
     /// Indices of the upstreams whose verdict, or whose alternatives, may have changed.
     pub(crate) affected: BTreeSet<usize>,
-    /// Whether the specification changed. Indices then differ between the tables.
+    /// Whether the table was built anew. Indices may then differ between the tables.
     pub(crate) is_rebuilt: bool,
     /// Whether certificates, challenges or ticket keys may have changed.
     pub(crate) affects_tls: bool,
@@ -39,8 +40,9 @@ impl RoutingTable {
     /// caller updates its TLS acceptor, and decides for each affected upstream whether the tunnels
     /// must close.
     ///
-    /// A new specification rebuilds the table, and affects every upstream. Otherwise only verdicts,
-    /// site orders and the data for TLS can change. Upstreams keep their counters by name.
+    /// A new specification or application site rebuilds the table, and affects every upstream.
+    /// Otherwise only verdicts, site orders and the data for TLS can change. Upstreams keep their
+    /// counters by name.
     pub(crate) fn updated(&self, state: &State, stats: &TableStats) -> TableUpdate {
         let before = &*self.state;
 
@@ -51,7 +53,10 @@ impl RoutingTable {
                 .as_ref()
                 .is_none_or(|known| !Arc::ptr_eq(known, spec))
         };
-        let new_spec = state.spec.as_ref().filter(is_new);
+        // The application site decides which upstreams the routes have.
+        let has_application_moved = before.application_site != state.application_site;
+        let spec = state.spec.as_ref();
+        let new_spec = spec.filter(|spec| has_application_moved || is_new(spec));
         let (mut table, affected) = match new_spec {
             Some(spec) => (
                 self.rebuilt(state, spec, stats),
@@ -168,7 +173,7 @@ impl RoutingTable {
             let set = *set_numbers
                 .entry((names.clone(), all_sites))
                 .or_insert_with(|| {
-                    let members: Vec<usize> = if names.is_empty() {
+                    let mut members: Vec<usize> = if names.is_empty() {
                         spec.http_upstreams()
                             .map(|upstream| index[&upstream.name])
                             .collect()
@@ -178,6 +183,10 @@ impl RoutingTable {
                             .filter_map(|name| index.get(name).copied())
                             .collect()
                     };
+
+                    if let Some(site) = &state.application_site {
+                        keep_one_site(&mut members, spec, site);
+                    }
 
                     // Each upstream lists its sets, so that `with_verdicts` updates only those.
                     for member in &members {
@@ -197,14 +206,15 @@ impl RoutingTable {
         };
 
         let stats_of = |name: &RouteName| stats.routes.of(name.as_str(), stats.cores);
-        let route = |of: &RouteSpec| {
-            Route::new(
+        let route = |(index, of): (usize, &RouteSpec)| Route {
+            route_at_risk: spec.route_at_risk_from(index),
+            ..Route::new(
                 of,
                 selection(&of.upstreams, of.balance, of.all_sites),
                 stats_of(&of.name),
             )
         };
-        let routes: Arc<[Route]> = spec.routes.iter().map(route).collect();
+        let routes: Arc<[Route]> = spec.routes.iter().enumerate().map(route).collect();
         let tcp_route = |of: &TcpRouteSpec| {
             TcpRoute::new(
                 of,
@@ -214,6 +224,11 @@ impl RoutingTable {
         };
         let tcp_routes = spec.tcp_routes.iter().map(tcp_route).collect();
 
+        if let Some(site) = &state.application_site {
+            for (upstream, of) in upstreams.iter_mut().zip(&spec.upstreams) {
+                upstream.is_standby = !of.is_tcp() && of.site != *site && upstream.sets.is_empty();
+            }
+        }
         drop_stats_of_removed(stats, spec, &routes, &upstreams);
 
         // A new connection has no route yet, so it checks for a stalled client often enough for the
@@ -284,6 +299,7 @@ impl RoutingTable {
             }),
             // A database behind a `primary_only` route keeps its clients only while it is primary.
             may_be_replica: of.is_tcp() && spec.may_be_replica(&of.name),
+            is_standby: false,
             media_nodes: of.media_nodes.clone(),
             media_users: Vec::new(),
             sets: Vec::new(),
@@ -294,6 +310,17 @@ impl RoutingTable {
         };
         spec.upstreams.iter().enumerate().map(upstream).collect()
     }
+}
+
+/// Removes an HTTP route's upstreams at other sites. No cookie, room or retry can then lead there.
+fn keep_one_site(members: &mut Vec<usize>, spec: &ClusterSpec, application_site: &SiteName) {
+    let sites = members.iter().map(|member| &spec.upstreams[*member].site);
+    let site = site_of_route(application_site, sites);
+
+    members.retain(|member| {
+        let upstream = &spec.upstreams[*member];
+        upstream.is_tcp() || upstream.site == *site
+    });
 }
 
 /// Returns all sites in the order of preference, with the witness sites last.
