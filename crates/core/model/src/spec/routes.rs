@@ -1,6 +1,7 @@
 //! The parts of a route: its conditions, its changes to a request, and its own responses.
 
 pub(crate) mod basic_auth;
+pub(crate) mod closed_pages;
 pub(crate) mod conditions;
 pub(crate) mod error_page;
 pub(crate) mod files;

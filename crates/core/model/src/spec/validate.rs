@@ -26,6 +26,7 @@ mod upstreams;
 
 pub use super::values::host_name::is_host_name;
 pub use acme::is_email_address;
+pub(super) use closed_paths::check_closed_paths;
 pub use findings::{
     FLOATING_IPS_MAX, Finding, NODES, ROUTE_HOSTS_MAX, ROUTES_MAX, SITES, SPEC_BYTES_MAX,
     UPSTREAMS_MAX,
@@ -96,7 +97,6 @@ pub fn warnings(spec: &ClusterSpec) -> Vec<Finding> {
     upstreams::warn(spec, &mut findings);
     media::warn(spec, &mut findings);
     routes::warn(spec, &mut findings);
-    closed_paths::warn(spec, &mut findings);
     tcp_routes::warn(spec, &mut findings);
     policies::warn(spec, &mut findings);
     redis::warn(spec, &mut findings);

@@ -1,6 +1,7 @@
 //! The routing table: all data that requests need, derived from the replicated state.
 
 mod closed;
+mod final_path;
 mod sessions;
 mod tcp_routes;
 mod tiers;
@@ -13,6 +14,7 @@ pub(crate) use update::{TableStats, TableUpdate};
 use super::basic_auth::BasicAuth;
 use super::edits::Edits;
 use super::match_input::MatchInput;
+use super::rewrite_sources::Undo;
 use super::route_patterns::{HostPattern, PathPattern};
 use crate::accept::admission::LogThrottle;
 use crate::accept::tls::{CertificateSources, Challenges};
@@ -92,6 +94,8 @@ pub(crate) struct Upstream {
     pub(crate) slots: Option<(u32, Arc<Semaphore>)>,
     /// Whether it keeps its connections only while it is the primary.
     pub(crate) may_be_replica: bool,
+    /// Whether it must have no clients, because the application runs at another site.
+    pub(crate) is_standby: bool,
     media_nodes: Vec<UpstreamName>,
     /// The indices of the upstreams that have this one as a media node.
     media_users: Vec<usize>,
@@ -123,6 +127,8 @@ pub(crate) struct UpstreamLoad {
     pub(crate) loss: LossDetector,
     /// Whether the deadline of the upstream's drain has passed.
     pub(crate) is_overdue: AtomicBool,
+    /// The [`Upstream::is_standby`] of the newest table.
+    pub(crate) is_standby: AtomicBool,
     /// Ejection state on this node.
     pub(crate) outlier_detector: OutlierDetector,
     pub(crate) slow_start_state: SlowStart,
@@ -140,6 +146,7 @@ impl Default for UpstreamLoad {
             given_up: watch::Sender::new(false),
             loss: LossDetector::default(),
             is_overdue: AtomicBool::new(false),
+            is_standby: AtomicBool::new(false),
             outlier_detector: OutlierDetector::default(),
             slow_start_state: SlowStart::default(),
             was_unhealthy: AtomicBool::new(false),
@@ -173,8 +180,13 @@ impl UpstreamLoad {
         self.loss.is_lost()
     }
 
+    /// Whether its clients should have left: by the deadline of a drain, or with the application.
     pub(crate) fn is_overdue(&self) -> bool {
-        self.is_overdue.load(Ordering::Relaxed)
+        self.is_overdue.load(Ordering::Relaxed) || self.is_standby()
+    }
+
+    pub(crate) fn is_standby(&self) -> bool {
+        self.is_standby.load(Ordering::Relaxed)
     }
 
     /// Whether open sessions are no reason to stay at the upstream.
@@ -248,6 +260,10 @@ pub(crate) struct Route {
     matches: Option<MatchSpec>,
     /// All rewrites in order, including `strip_prefix` and `files.try_files`.
     pub(crate) rewrites: Vec<RewriteSpec>,
+    /// The way to undo each of the `rewrites`.
+    undos: Vec<Undo>,
+    /// The index of a closed route whose pages an opaque rewrite of this route may reach.
+    route_at_risk: Option<usize>,
     pub(crate) files: Option<Arc<FileServer>>,
     pub(crate) basic_auth: Option<BasicAuth>,
     pub(crate) error_pages: Vec<ErrorPageSpec>,
@@ -330,17 +346,25 @@ impl RoutingTable {
     pub(crate) fn route(&self, input: &MatchInput<'_>) -> Option<usize> {
         let host = input.host.name();
         let path = input.uri.path();
-        let mut route_index = self
+        let matching = self
             .routes
             .iter()
             .position(|route| route.is_for(host, path, input, input))?;
 
-        // Another reading of the path may belong to an earlier closed route. The search repeats,
-        // because a password for one route opens no earlier route.
+        let route_index = self.first_closed_or(matching, input);
+        match self.closed_at_final_path(route_index, input) {
+            Some(closed) => Some(self.first_closed_or(closed, input)),
+            None => Some(route_index),
+        }
+    }
+
+    /// Another reading of the path may belong to an earlier closed route. The search repeats,
+    /// because a password for one route opens no earlier route.
+    fn first_closed_or(&self, mut route_index: usize, input: &MatchInput<'_>) -> usize {
         while let Some(closed) = self.closed_before(route_index, input) {
             route_index = closed;
         }
-        Some(route_index)
+        route_index
     }
 
     /// The sites in the order in which their upstreams are preferred.
@@ -450,6 +474,7 @@ impl Route {
         let path = PathPattern::new(&spec.path, spec.normalize_path);
         let is_closed = spec.is_closed();
         let restricts_path = spec.path != "/*";
+        let rewrites = super::rewrite::of_route(spec);
         Self {
             name: spec.name.clone(),
             // A hash of the name identifies the route across tables, whereas its index may change.
@@ -467,7 +492,9 @@ impl Route {
             closes_paths: spec.closes_paths(),
             reads_path: restricts_path || reads_path(&spec.matches),
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
-            rewrites: super::rewrite::of_route(spec),
+            undos: Undo::of_all(&rewrites),
+            rewrites,
+            route_at_risk: None,
             files: spec
                 .files
                 .as_ref()

@@ -107,6 +107,11 @@ pub struct PathGlob {
 pub struct PathGlobError(&'static str);
 
 impl PathGlob {
+    /// Returns the text with which every matching path begins, decoded and in lower case.
+    pub(super) fn fixed_start(&self) -> &str {
+        self.folded.split('*').next().unwrap_or_default()
+    }
+
     /// Whether a match takes longer for a longer path.
     pub fn searches(&self) -> bool {
         self.is_by_segment || (self.folded.starts_with('*') && self.folded[1..].ends_with('*'))

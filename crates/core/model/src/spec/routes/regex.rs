@@ -1,6 +1,6 @@
 //! Regular expressions in routes.
 
-use regex_syntax::ast::{Ast, Flag, parse::Parser};
+use regex_syntax::ast::{AssertionKind, Ast, Flag, parse::Parser};
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of an expression, in bytes.
@@ -18,6 +18,17 @@ pub struct RegexPattern {
     literals: Box<[String]>,
 }
 
+/// The fixed text of an expression of the form `^BEFORE(GROUP)AFTER$`. Only `^` is required.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Outline {
+    pub(super) before: String,
+    pub(super) has_group: bool,
+    pub(super) after: String,
+    pub(super) has_end: bool,
+    /// Whether the expression has nothing else. Otherwise, only `before` holds.
+    pub(super) is_complete: bool,
+}
+
 /// Error for an invalid regular expression.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("it is not a usable regular expression: {0}")]
@@ -33,6 +44,36 @@ impl RegexPattern {
     /// a search.
     pub fn may_match(&self, folded: &str) -> bool {
         self.literals.iter().all(|literal| folded.contains(literal))
+    }
+
+    /// Returns the fixed text around the expression's group; `None` unless it begins with `^`.
+    pub(super) fn outline(&self) -> Option<Outline> {
+        let Ok(Ast::Concat(sequence)) = &Parser::new().parse(self.compiled.as_str()) else {
+            return None;
+        };
+        let is_anchor = |part: &Ast, kind| matches!(part, Ast::Assertion(it) if it.kind == kind);
+
+        let (first, rest) = sequence.asts.split_first()?;
+        if !is_anchor(first, AssertionKind::StartLine) {
+            return None;
+        }
+
+        let mut outline = Outline::default();
+        for part in rest {
+            match part {
+                _ if outline.has_end => return Some(outline),
+                Ast::Literal(it) if outline.has_group => outline.after.push(it.c),
+                Ast::Literal(it) => outline.before.push(it.c),
+                Ast::Group(it) if it.is_capturing() && !outline.has_group => {
+                    outline.has_group = true;
+                }
+                _ if is_anchor(part, AssertionKind::EndLine) => outline.has_end = true,
+                _ => return Some(outline),
+            }
+        }
+
+        outline.is_complete = true;
+        Some(outline)
     }
 }
 

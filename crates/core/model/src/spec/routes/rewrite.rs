@@ -6,10 +6,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// Number of a route's `strip_prefix` and `strip_suffix` that the proxy undoes to find a closed path.
-/// Each doubles the work.
-pub const STRIPS_UNDONE_MAX: usize = 5;
-
 /// One change to a request's path or query. It has one of `to`, `strip_prefix`, `strip_suffix`, `find`, `regex` and `try_files`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]

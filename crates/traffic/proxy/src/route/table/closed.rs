@@ -96,7 +96,7 @@ fn closed_source(
 ) -> Option<usize> {
     let closed_for = |result: &Uri| {
         let takes = |it: &MatchInput<'_>| own.is_for(it.host.name(), it.uri.path(), it, it);
-        let targets = testable(sources(rewrites, result, input, takes), input);
+        let targets = testable(sources(rewrites, &own.undos, result, input, takes), input);
         closed_target(earlier, own, &targets, input)
     };
 
@@ -109,7 +109,7 @@ fn closed_source(
 }
 
 /// A target that is too long cannot be tested, so a flag makes routing reject the request.
-fn testable(targets: Option<Vec<Uri>>, input: &MatchInput<'_>) -> Vec<Uri> {
+pub(super) fn testable(targets: Option<Vec<Uri>>, input: &MatchInput<'_>) -> Vec<Uri> {
     if targets.is_none() {
         input.memo.has_invalid_target.set(true);
     }
@@ -117,7 +117,7 @@ fn testable(targets: Option<Vec<Uri>>, input: &MatchInput<'_>) -> Vec<Uri> {
 }
 
 /// Returns an earlier closed route that takes one of these targets, or an alias of one.
-fn closed_target(
+pub(super) fn closed_target(
     earlier: &[Route],
     own: &Route,
     targets: &[Uri],

@@ -6,13 +6,16 @@ use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use twinsite_model::spec::normalize_path;
 
-const REWRITES: [&str; 6] = [
+const REWRITES: [&str; 9] = [
     "{ strip_prefix = '/app' }",
     "{ strip_prefix = '/v1' }",
     "{ strip_suffix = '.html' }",
     "{ to = '/site{path}' }",
     "{ to = '{path}.php' }",
     "{ to = '?a=1' }",
+    "{ regex = '^/app(.*)', replace = '$1' }",
+    "{ regex = '^/v1/(.*)$', replace = '/site/$1' }",
+    r"{ regex = '^/(.+)\.html$', replace = '/${1}.php' }",
 ];
 const CLOSED: [&str; 4] = [
     "/app/admin",
@@ -118,5 +121,73 @@ async fn a_closed_route_takes_no_path_that_only_resembles_its_own() {
         let proxy = with_routes(&upstreams, &routes).await;
         let response = ask(proxy.own, &get(path)).await;
         assert!(response.starts_with("HTTP/1.1 200"), "{routes}: {response}");
+    }
+}
+
+#[tokio::test]
+async fn a_rewrite_opens_no_page_that_is_closed_at_another_route() {
+    let upstreams = [
+        ("one", upstream("one").await),
+        ("two", upstream("two").await),
+    ];
+    let closed = "{ name = 'closed', path = '/admin/*', respond.status = 403 }";
+    let rest = "{ name = 'rest', upstreams = ['one'] }";
+
+    for (open, path, status) in [
+        ("strip_prefix = '/old'", "/old/admin/a", "403"),
+        ("strip_prefix = '/old'", "/old/%61dmin", "403"),
+        ("strip_prefix = '/old'", "/old/users", "200"),
+        (
+            "rewrite = [{ regex = '^/old/[0-9]+', replace = '' }]",
+            "/old/7/admin/a",
+            "403",
+        ),
+        (
+            "rewrite = [{ to = '/{query.page}' }]",
+            "/old/?page=admin/a",
+            "403",
+        ),
+        // The page belongs to another application.
+        (
+            "strip_prefix = '/old', upstreams = ['two']",
+            "/old/admin/a",
+            "200",
+        ),
+        // The operator has written the closed name, and so publishes these pages.
+        ("rewrite = [{ to = '/admin{path}' }]", "/old/a", "200"),
+        (
+            "rewrite = [{ regex = '^/old(.*)', replace = '/admin$1' }]",
+            "/old/a",
+            "200",
+        ),
+    ] {
+        let open = format!("{{ name = 'open', path = '/old/*', {open} }}");
+        for routes in [[closed, &open, rest], [&open, closed, rest]] {
+            let proxy = with_routes(&upstreams, &routes.join(", ")).await;
+            let response = ask(proxy.own, &get(path)).await;
+            assert_eq!(&response[9..12], status, "{routes:?} {path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_prefix_that_ends_within_a_name_opens_no_closed_path() {
+    let routes = "{ name = 'closed', path = '/app-admin/*', respond.status = 403 }, \
+                  { name = 'open', rewrite = [{ strip_prefix = '/app-' }] }";
+    let proxy = with_routes(&[("one", upstream("one").await)], routes).await;
+
+    for (path, status) in [("/app-/admin/a", "403"), ("/app-users", "200")] {
+        assert_eq!(&ask(proxy.own, &get(path)).await[9..12], status, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_stored_opaque_rewrite_closes_the_paths_that_it_changes() {
+    let routes = "{ name = 'closed', path = '/team/admin/*', respond.status = 403 }, \
+                  { name = 'open', rewrite = [{ regex = '^/t[a-z]*m', replace = '' }] }";
+    let proxy = with_routes(&[("one", upstream("one").await)], routes).await;
+
+    for (path, status) in [("/tom/admin/a", "403"), ("/users", "200")] {
+        assert_eq!(&ask(proxy.own, &get(path)).await[9..12], status, "{path}");
     }
 }
