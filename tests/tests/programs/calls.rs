@@ -26,6 +26,7 @@ async fn a_follower_serves_every_call_with_its_safeguards() {
     a_request_id_belongs_to_one_call(&api, &other);
     an_object_has_its_own_revision(&api);
     a_dry_run_changes_nothing(&api);
+    a_viewer_gets_no_secret_by_any_call(&api);
     wrong_requests_get_their_reasons(&api);
     a_move_can_be_awaited(&api, &other);
     lab.settle_leader();
@@ -129,6 +130,48 @@ fn an_object_has_its_own_revision(api: &JsonClient<'_>) {
         drained["revision"].to_string()
     );
     api.ok(DRAIN, json!({ "upstream": upstream["name"] }));
+}
+
+fn a_viewer_gets_no_secret_by_any_call(api: &JsonClient<'_>) {
+    let viewer = JsonClient {
+        identity: "viewer",
+        ..*api
+    };
+    let plain = json!({ "spec_json": spec(api).to_string() });
+    let mut secret = spec(api);
+    secret["route"][0]["request_headers"] = json!({ "set": { "X-Token": "SECRET" } });
+    api.ok(APPLY, json!({ "spec_json": secret.to_string() }));
+
+    let mut dry_run = plain.clone();
+    dry_run["mutation"] = json!({ "dry_run": true });
+    dry_run["trial_ms"] = json!(5_000);
+    for (method, request) in [
+        ("ClusterService/GetState", json!({})),
+        ("ClusterService/Watch", json!({})),
+        ("MaintenanceService/ListSpecs", json!({})),
+        ("MaintenanceService/CheckSpec", plain.clone()),
+        ("MaintenanceService/TrySpec", dry_run.clone()),
+        (APPLY, dry_run),
+    ] {
+        retry(method, SOON, || {
+            let for_admin = api.ok(method, request.clone()).to_string();
+            for_admin.contains("SECRET").then_some(()).ok_or(for_admin)
+        });
+        let shown = viewer.ok(method, request).to_string();
+        assert!(
+            shown.contains("(masked)") && !shown.contains("SECRET"),
+            "{method}: {shown}"
+        );
+    }
+
+    let masked = json!({ "spec_json": spec(&viewer).to_string() });
+    let error = api.refused("INVALID_ARGUMENT", APPLY, masked);
+    assert!(error.to_string().contains("may not read"), "{error}");
+
+    // The secret is now only in the history.
+    api.ok(APPLY, plain);
+    let history = viewer.ok("MaintenanceService/ListSpecs", json!({}));
+    assert!(!history.to_string().contains("SECRET"), "{history}");
 }
 
 fn a_dry_run_changes_nothing(api: &JsonClient<'_>) {

@@ -24,7 +24,7 @@ pub struct State {
     /// The leader's wall clock as of this revision, milliseconds since 1970.
     #[prost(uint64, tag = "4")]
     pub wall_ms: u64,
-    /// The specification, as JSON; empty until there is one.
+    /// The specification, as JSON; empty until there is one. A viewer gets `(masked)` in place of each secret.
     #[prost(string, tag = "5")]
     pub spec_json: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "6")]
@@ -72,6 +72,9 @@ pub struct State {
     /// The running trial of a specification, or the last one.
     #[prost(message, optional, tag = "21")]
     pub trial: ::core::option::Option<Trial>,
+    /// With `policy.one_site`, the site whose upstreams get all HTTP clients; otherwise empty.
+    #[prost(string, tag = "22")]
+    pub application_site: ::prost::alloc::string::String,
 }
 /// A time in which the clients of a floating IP were not served.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -928,7 +931,7 @@ pub struct Event {
     pub text: ::prost::alloc::string::String,
     #[prost(
         oneof = "event::Event",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70"
     )]
     pub event: ::core::option::Option<event::Event>,
 }
@@ -1027,7 +1030,18 @@ pub mod event {
         /// A route with `primary_only` has a new writer.
         #[prost(message, tag = "69")]
         WriterChanged(super::WriterChanged),
+        /// With `policy.one_site`, all HTTP clients now use the upstreams of another site.
+        #[prost(message, tag = "70")]
+        ApplicationMoved(super::ApplicationMoved),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApplicationMoved {
+    /// The site.
+    #[prost(string, tag = "1")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub why: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriterChanged {
@@ -1612,6 +1626,9 @@ pub struct Problem {
     /// The page and heading of the manual that explain the repair, such as docs/alarms.md#twinsitenoquorum.
     #[prost(string, tag = "11")]
     pub runbook: ::prost::alloc::string::String,
+    /// Whether the problem is only that upstreams of a new cluster have not been started yet. It raises no alarm.
+    #[prost(bool, tag = "12")]
+    pub awaits_start: bool,
 }
 /// The most important fact about the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6438,6 +6455,9 @@ pub struct CheckHostsResponse {
     /// How each timing profile suits the hosts' measurements, the shortest first. Empty without measurements.
     #[prost(message, repeated, tag = "3")]
     pub profiles: ::prost::alloc::vec::Vec<ProfileAssessment>,
+    /// The internal ports that twinsite's firewall does not close, one line for each cause. Another firewall may close them.
+    #[prost(string, repeated, tag = "4")]
+    pub open_ports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// How a timing profile suits the measurements.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6548,6 +6568,19 @@ pub struct HostCheck {
     /// The version of the installed program, if that reads fewer formats than the running one. The next start would use it.
     #[prost(string, tag = "17")]
     pub older_installed_version: ::prost::alloc::string::String,
+    /// Absent in a demo, and if the node's version does not report it.
+    #[prost(message, optional, tag = "18")]
+    pub firewall: ::core::option::Option<FirewallReport>,
+}
+/// The state of twinsite's firewall on a host.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FirewallReport {
+    /// Whether the kernel has its rules.
+    #[prost(bool, tag = "1")]
+    pub loaded: bool,
+    /// The upstreams on this host whose ports those rules close.
+    #[prost(string, repeated, tag = "2")]
+    pub upstreams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The result of a test notification.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -144,6 +144,9 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
         } => {
             format!("route {route}: {upstream} is the new writer; other servers lose their clients")
         }
+        Event::ApplicationMoved { to, why } => {
+            format!("the application now runs at {to}: {}", one_line(why))
+        }
         Event::TrialChanged(trial) => describe_trial(trial),
         Event::OutageRecorded(
             outage @ Outage {

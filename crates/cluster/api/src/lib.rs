@@ -12,6 +12,7 @@ mod forward;
 mod hosts;
 mod hub;
 pub mod json;
+mod open_ports;
 mod profiles;
 mod raw;
 mod request_body;

@@ -18,6 +18,7 @@ pub mod released_text;
 pub mod rendezvous;
 mod request;
 mod schema;
+pub mod secrets;
 pub mod spec;
 pub mod state;
 pub mod time;

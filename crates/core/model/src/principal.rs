@@ -8,7 +8,7 @@ use std::str::FromStr;
 /// Permissions of a person or program on the public API. Each role includes the one before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Read everything.
+    /// Read everything but the secrets in the specification.
     Viewer,
     /// Perform on-call tasks: move addresses, drain, pause and run drills.
     Operator,
@@ -19,6 +19,11 @@ pub enum Role {
 impl Role {
     /// All roles, the least privileged first.
     pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Admin];
+
+    /// Whether the role may read header values, password hashes and the like.
+    pub const fn reads_secrets(self) -> bool {
+        !matches!(self, Self::Viewer)
+    }
 
     /// Returns the name used in certificates and output.
     pub const fn as_str(self) -> &'static str {

@@ -35,6 +35,10 @@ pub fn event_to_pb(names: &NodeNames, event: &Event) -> v1::Event {
             upstream: upstream.to_string(),
             active: *is_active,
         }),
+        Event::ApplicationMoved { to, why } => Wire::ApplicationMoved(v1::ApplicationMoved {
+            to: to.to_string(),
+            why: why.clone(),
+        }),
         Event::TrialChanged(trial) => Wire::Trial(records::trial_to_pb(trial)),
         Event::OutageRecorded(outage) => Wire::Outage(records::outage_to_pb(outage)),
         Event::TicketKeyRotated => Wire::TicketKeyRotated(v1::TicketKeyRotated {}),
@@ -340,6 +344,10 @@ pub fn event(wire: v1::Event) -> Result<Event, UnknownWireValue> {
             upstream: parsed(&e.upstream)?,
             is_active: e.active,
         },
+        Wire::ApplicationMoved(e) => Event::ApplicationMoved {
+            to: parsed(&e.to)?,
+            why: e.why,
+        },
         Wire::Trial(e) => Event::TrialChanged(records::trial(e)),
         Wire::Outage(e) => Event::OutageRecorded(records::outage(e)?),
         Wire::TicketKeyRotated(_) => Event::TicketKeyRotated,
@@ -586,6 +594,10 @@ mod tests {
                 route: "db".parse().unwrap(),
                 upstream: "one".parse().unwrap(),
                 is_active: true,
+            },
+            Event::ApplicationMoved {
+                to: "sbg".parse().unwrap(),
+                why: text(),
             },
             Event::TrialChanged(twinsite_model::Trial {
                 revision: twinsite_model::Revision(4),

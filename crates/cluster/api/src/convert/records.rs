@@ -153,6 +153,7 @@ pub fn problems_to_pb(state: &State, summary: &Summary, raised: &[Alarm]) -> Vec
             alarms,
             repair: repair.into(),
             spec_revision,
+            awaits_start: problem.awaits_start(),
             unserved: problem.unserved.iter().map(ToString::to_string).collect(),
             ..problem_to_pb(summary.problem_text(state, problem), problem.is_critical)
         }

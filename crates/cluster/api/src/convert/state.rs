@@ -8,9 +8,10 @@ use super::names::{
 use super::records::{outage_to_pb, trial_to_pb};
 use crate::v1;
 use std::time::Duration;
+use twinsite_model::secrets::masked_spec;
 use twinsite_model::spec::{self, NodeKind, NodeSpec};
 use twinsite_model::{
-    ClusterSpec, DrillRecord, Operation, Owner, RedisMode, RunningDrill, State, StateObject,
+    ClusterSpec, DrillRecord, Operation, Owner, RedisMode, Role, RunningDrill, State, StateObject,
     StepRecord, Token,
 };
 
@@ -31,7 +32,7 @@ pub fn token(token: v1::Token) -> Token {
 }
 
 /// Converts the whole state, joining each entry of the specification with its runtime records.
-pub fn state_to_pb(state: &State) -> v1::State {
+pub fn state_to_pb(state: &State, reader: Role) -> v1::State {
     let spec = state.spec.as_deref();
     let pause = state.pause.as_ref().map(|pause| v1::Pause {
         until_ms: pause.until.0,
@@ -50,7 +51,7 @@ pub fn state_to_pb(state: &State) -> v1::State {
         wall_ms: state.wall.0,
         spec_json: state
             .wanted_spec()
-            .map(|spec| spec_json(spec))
+            .map(|spec| spec_json(spec, reader))
             .unwrap_or_default(),
         nodes: spec
             .iter()
@@ -71,6 +72,11 @@ pub fn state_to_pb(state: &State) -> v1::State {
             .collect(),
         outages: shown_outages(state),
         trial: state.trial.as_ref().map(trial_to_pb),
+        application_site: state
+            .application_site
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
         embedded_rooms: u32::try_from(state.sessions.pins.len()).unwrap_or(u32::MAX),
         session_token: Some(token_to_pb(state.session_token())),
         drill: state
@@ -137,24 +143,27 @@ fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {
     }
 }
 
-fn spec_json(spec: &ClusterSpec) -> String {
+fn spec_json(spec: &ClusterSpec, reader: Role) -> String {
+    if !reader.reads_secrets() {
+        return masked_spec(spec).to_string();
+    }
     String::from_utf8_lossy(&spec::to_json(spec)).into_owned()
 }
 
 /// Converts the current specification and the earlier ones.
-pub fn specs_to_pb(state: &State) -> v1::ListSpecsResponse {
+pub fn specs_to_pb(state: &State, reader: Role) -> v1::ListSpecsResponse {
     let earlier = state.earlier_specs.iter().map(|earlier| v1::EarlierSpec {
         revision: earlier.revision.0,
         until_ms: earlier.until.0,
         replaced_by: earlier.replaced_by.clone(),
-        spec_json: spec_json(&earlier.spec),
+        spec_json: spec_json(&earlier.spec, reader),
     });
     v1::ListSpecsResponse {
         earlier: earlier.collect(),
         spec_revision: state.spec_revision.0,
         spec_json: state
             .wanted_spec()
-            .map(|spec| spec_json(spec))
+            .map(|spec| spec_json(spec, reader))
             .unwrap_or_default(),
     }
 }

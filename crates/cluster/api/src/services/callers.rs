@@ -20,6 +20,12 @@ impl Context {
         Ok(self.authorise(&head(request), needed)?.description)
     }
 
+    /// Checks that the caller may read, and returns its role.
+    pub(super) fn reader<T>(&self, request: &Request<T>) -> Result<Role, Status> {
+        let caller = self.authorise(&head(request), Role::Viewer)?;
+        Ok(caller.principal.role())
+    }
+
     /// Checks that the caller may try a specification on the hosts. The result reveals their files,
     /// so it is for admins, and for voters.
     pub(super) fn may_try_spec<T>(&self, request: &Request<T>) -> Result<(), ApiError> {

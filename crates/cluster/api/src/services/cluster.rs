@@ -17,7 +17,7 @@ impl ClusterService for Service {
         &self,
         request: Request<v1::GetStateRequest>,
     ) -> Result<Response<v1::GetStateResponse>, Status> {
-        self.0.caller(&request, Role::Viewer)?;
+        let reader = self.0.reader(&request)?;
         let backend = &self.0.backend;
         let consistency = request.get_ref().consistency();
         let local = consistency == v1::Consistency::Local;
@@ -35,7 +35,7 @@ impl ClusterService for Service {
         } else {
             v1::Consistency::Linearizable
         };
-        let mut shown = state_to_pb(&state);
+        let mut shown = state_to_pb(&state, reader);
         for (ip, availability) in shown
             .floating_ips
             .iter_mut()
@@ -61,8 +61,8 @@ impl ClusterService for Service {
         &self,
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        self.0.caller(&request, Role::Viewer)?;
-        let messages = watch::start(&self.0, request.into_inner()).await?;
+        let reader = self.0.reader(&request)?;
+        let messages = watch::start(&self.0, request.into_inner(), reader).await?;
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 

@@ -205,9 +205,11 @@ impl MaintenanceService for Service {
         request: Request<v1::ApplySpecRequest>,
     ) -> Result<Response<v1::ApplySpecResponse>, Status> {
         let asks_hosts = self.0.may_try_spec(&request).is_ok();
+        let reader = self.0.reader(&request)?;
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let change = SpecReplacement {
             request,
+            reader,
             asks_hosts,
             needs_confirmation: false,
         };
@@ -222,6 +224,7 @@ impl MaintenanceService for Service {
         request: Request<v1::TrySpecRequest>,
     ) -> Result<Response<v1::TrySpecResponse>, Status> {
         let asks_hosts = self.0.may_try_spec(&request).is_ok();
+        let reader = self.0.reader(&request)?;
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let request = v1::ApplySpecRequest {
             mutation: None,
@@ -232,6 +235,7 @@ impl MaintenanceService for Service {
 
         let change = SpecReplacement {
             request,
+            reader,
             asks_hosts,
             needs_confirmation: true,
         };
@@ -257,13 +261,13 @@ impl MaintenanceService for Service {
         &self,
         request: Request<v1::CheckSpecRequest>,
     ) -> Result<Response<v1::CheckSpecResponse>, Status> {
-        self.0.caller(&request, Role::Viewer)?;
+        let reader = self.0.reader(&request)?;
         let _turn = self.0.spec_check.lock().await;
         let wanted = self.parse_spec(&request.get_ref().spec_json)?;
         let state = self.0.backend.linearizable().await?;
         let revision = state.revision.0;
         let spec_revision = state.spec_revision.0;
-        let changes = spec_changes(&state, &wanted);
+        let changes = spec_changes(&state, &wanted, reader);
         let mut warnings: Vec<_> = validate::warnings(&wanted)
             .iter()
             .map(ToString::to_string)
@@ -332,15 +336,17 @@ impl MaintenanceService for Service {
         &self,
         request: Request<v1::ListSpecsRequest>,
     ) -> Result<Response<v1::ListSpecsResponse>, Status> {
-        self.0.caller(&request, Role::Viewer)?;
+        let reader = self.0.reader(&request)?;
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
-        Ok(Response::new(specs_to_pb(&state)))
+        Ok(Response::new(specs_to_pb(&state, reader)))
     }
 }
 
 /// An authorised call of `ApplySpec` or `TrySpec`.
 struct SpecReplacement {
     request: v1::ApplySpecRequest,
+    /// The caller's role. A viewer may make a dry run, whose result shows the present values.
+    reader: Role,
     /// Whether the caller may have the nodes check the specification.
     asks_hosts: bool,
     needs_confirmation: bool,
@@ -355,6 +361,7 @@ impl Service {
     ) -> Result<v1::ApplySpecResponse, Status> {
         let SpecReplacement {
             request,
+            reader,
             asks_hosts,
             needs_confirmation,
         } = change;
@@ -380,7 +387,7 @@ impl Service {
         }
 
         let changes = if given.dry_run {
-            spec_changes(&*self.0.backend.linearizable().await?, &wanted)
+            spec_changes(&*self.0.backend.linearizable().await?, &wanted, reader)
         } else {
             Vec::new()
         };
@@ -463,11 +470,16 @@ fn refusal_by_hosts(
     unservable.or_else(|| profiles::refusal(&former.timing(), &wanted.timing(), checks))
 }
 
-fn spec_changes(state: &State, wanted: &ClusterSpec) -> Vec<v1::SpecChange> {
+fn spec_changes(state: &State, wanted: &ClusterSpec, reader: Role) -> Vec<v1::SpecChange> {
+    let compare = if reader.reads_secrets() {
+        diff::changes
+    } else {
+        diff::masked_changes
+    };
     let changes = state
         .wanted_spec()
         .into_iter()
-        .flat_map(|former| diff::changes(former, wanted));
+        .flat_map(|former| compare(former, wanted));
     changes
         .map(|diff::Change { key, before, after }| v1::SpecChange { key, before, after })
         .collect()

@@ -70,20 +70,20 @@ impl MembershipService for Service {
             .backend
             .check_hosts(request.into_inner(), wanted)
             .await;
-        let differences = self
-            .0
-            .backend
-            .local_state()
-            .spec
-            .as_ref()
-            .map(|spec| hosts::differences(spec, &hosts));
+        let spec = self.0.backend.local_state().spec.clone();
+        let (differences, open_ports) = spec.map_or_else(Default::default, |spec| {
+            (
+                hosts::differences(&spec, &hosts),
+                crate::open_ports::lines(&spec, &hosts),
+            )
+        });
 
-        let differences = differences.unwrap_or_default();
         let profiles = crate::profiles::assess(&hosts);
         Ok(Response::new(v1::CheckHostsResponse {
             hosts,
             differences,
             profiles,
+            open_ports,
         }))
     }
 

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
-use twinsite_model::{FloatingIpName, Revision, State};
+use twinsite_model::{FloatingIpName, Revision, Role, State};
 
 /// Maximum number of concurrent watches at one node.
 pub(super) const WATCHERS_MAX: usize = 2_000;
@@ -32,6 +32,7 @@ type Item = Result<v1::WatchResponse, Status>;
 pub(super) async fn start(
     context: &Context,
     request: v1::WatchRequest,
+    reader: Role,
 ) -> Result<mpsc::Receiver<Item>, Status> {
     let backend = Arc::clone(&context.backend);
     let filter = EventFilter::of(&request, &backend.local_state())?;
@@ -55,7 +56,7 @@ pub(super) async fn start(
             )
         })?;
     let (snapshot, changes) = context.hub.subscribe(from)?;
-    let first = snapshot.map(|state| Message::Snapshot(state_to_pb(&state)));
+    let first = snapshot.map(|state| Message::Snapshot(state_to_pb(&state, reader)));
     let (sender, receiver) = mpsc::channel(QUEUE + 1);
 
     // The last slot is reserved, so that even a watcher with a full queue gets the reason for its

@@ -1,6 +1,7 @@
 //! A human-readable diff of two specifications, with one line per change.
 
 use super::{ClusterSpec, to_json};
+use crate::secrets::masked_spec;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -55,8 +56,17 @@ impl fmt::Display for Change {
 /// A different order is reported as a separate change.
 pub fn changes(former: &ClusterSpec, new: &ClusterSpec) -> Vec<Change> {
     let value = |spec: &ClusterSpec| serde_json::from_slice(&to_json(spec)).unwrap_or(Value::Null);
+    between(&value(former), &value(new))
+}
+
+/// Like [`changes`], for a viewer. A changed secret is no difference, so a guess reveals nothing.
+pub fn masked_changes(former: &ClusterSpec, new: &ClusterSpec) -> Vec<Change> {
+    between(&masked_spec(former), &masked_spec(new))
+}
+
+fn between(former: &Value, new: &Value) -> Vec<Change> {
     let mut found = Vec::new();
-    compare("", Some(&value(former)), Some(&value(new)), &mut found);
+    compare("", Some(former), Some(new), &mut found);
     found
 }
 

@@ -2,6 +2,7 @@
 
 use super::values::sizes;
 use super::{ClusterSpec, SPEC_VERSION, to_json, validate};
+use crate::secrets::find_mask;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::fmt;
@@ -164,19 +165,28 @@ fn check_preview(preview: &Preview) -> Result<(), SpecError> {
 
 fn validated(spec: ClusterSpec, former: Option<&ClusterSpec>) -> Result<ClusterSpec, SpecError> {
     let new_findings =
-        |check: fn(&ClusterSpec) -> Vec<validate::Finding>| match (check(&spec), former) {
+        |check: &dyn Fn(&ClusterSpec) -> Vec<validate::Finding>| match (check(&spec), former) {
             (findings, Some(former)) if !findings.is_empty() => {
                 validate::not_among(findings, &check(former))
             }
             (findings, _) => findings,
         };
 
-    let mut findings = new_findings(validate::check);
+    let as_value = |spec: &ClusterSpec| serde_json::from_slice(&to_json(spec)).unwrap_or_default();
+
+    // A mask comes first, because it causes other errors whose remedies would mislead.
+    let mut findings = new_findings(&|spec| find_mask("", &as_value(spec)).into_iter().collect());
     if findings.is_empty() {
-        findings = new_findings(|spec| {
-            let json = serde_json::from_slice(&to_json(spec)).unwrap_or_default();
-            sizes::oversized("", &json).into_iter().collect()
-        });
+        findings = new_findings(&validate::check);
+    }
+
+    // `State::apply` runs only `validate::check`, so these rules change no replay of an old log.
+    if findings.is_empty() {
+        findings =
+            new_findings(&|spec| sizes::oversized("", &as_value(spec)).into_iter().collect());
+    }
+    if findings.is_empty() {
+        findings = new_findings(&validate::check_closed_paths);
     }
 
     if findings.is_empty() {

@@ -1,14 +1,9 @@
-//! Masks the secrets in a support bundle.
-//!
-//! A key is marked where it is defined, with `x-secret` in its schema: `value` for the whole value,
-//! and `query` for the text after `?`. A key that the schema lacks is masked too, because it may be
-//! a mistyped secret one.
+//! Masks the secrets in a support bundle: in its configurations, and wherever else they occur.
 
 use serde_json::Value;
 use std::collections::BTreeSet;
+use twinsite_model::secrets::{self, MASK, UnknownKeys};
 
-const MASK: &str = "***";
-const MARK: &str = "x-secret";
 /// Length from which a secret is also masked in logs and reports. A shorter one would hide ordinary
 /// words and numbers.
 const SEARCHED_BYTES_MIN: usize = 8;
@@ -27,7 +22,7 @@ impl Secrets {
         let Ok(mut document) = toml::from_str::<Value>(text) else {
             return LEFT_OUT.to_owned();
         };
-        self.mask(&mut document, schema, schema, schema);
+        self.mask(&mut document, schema);
         toml::to_string(&document).unwrap_or_else(|_| LEFT_OUT.to_owned())
     }
 
@@ -43,7 +38,7 @@ impl Secrets {
             .into_iter()
             .flatten();
         for spec in earlier.filter_map(|earlier| earlier.get_mut("spec")) {
-            self.mask(spec, schema, schema, schema);
+            self.mask(spec, schema);
         }
         format!("{history}\n")
     }
@@ -60,49 +55,9 @@ impl Secrets {
         )
     }
 
-    /// Masks a value that has this schema, and lies in a table with the schema `outer`.
-    fn mask(&mut self, value: &mut Value, schema: &Value, outer: &Value, root: &Value) {
-        let resolved = resolve(schema, root);
-        // The tables of `not` and `all` have the keys of the table around them.
-        let resolved = if resolved["additionalProperties"] == true {
-            outer
-        } else {
-            resolved
-        };
-
-        match (schema[MARK].as_str(), value) {
-            (Some("query"), Value::String(text)) => {
-                if let Some((path, query)) = text.clone().split_once('?') {
-                    self.remember(query);
-                    *text = format!("{path}?{MASK}");
-                }
-            }
-            (None, Value::Array(items)) if resolved["items"].is_object() => {
-                for item in items {
-                    self.mask(item, &resolved["items"], outer, root);
-                }
-            }
-            (None, Value::Object(table)) => {
-                for (name, value) in table {
-                    match key_schema(resolved, name) {
-                        Some(schema) => self.mask(value, schema, resolved, root),
-                        None => self.mask_all(value),
-                    }
-                }
-            }
-            (None, value) if !value.is_array() && resolved["properties"].is_null() => {}
-            (_, value) => self.mask_all(value),
-        }
-    }
-
-    /// Masks all values, and keeps the names of users and headers.
-    fn mask_all(&mut self, value: &mut Value) {
-        match value {
-            Value::Array(items) => items.iter_mut().for_each(|item| self.mask_all(item)),
-            Value::Object(table) => table.values_mut().for_each(|item| self.mask_all(item)),
-            Value::Null | Value::Bool(_) => {}
-            Value::String(text) => self.remember(&std::mem::replace(text, MASK.to_owned())),
-            Value::Number(_) => *value = MASK.into(),
+    fn mask(&mut self, document: &mut Value, schema: &Value) {
+        for secret in secrets::mask(document, schema, UnknownKeys::Mask) {
+            self.remember(&secret);
         }
     }
 
@@ -113,25 +68,6 @@ impl Secrets {
                 .extend([secret.to_owned(), in_json[1..in_json.len() - 1].to_owned()]);
         }
     }
-}
-
-/// Follows a reference, also that of an optional table.
-fn resolve<'a>(schema: &'a Value, root: &'a Value) -> &'a Value {
-    let schema = schema["anyOf"].get(0).unwrap_or(schema);
-    schema["$ref"]
-        .as_str()
-        .and_then(|pointer| root.pointer(pointer.strip_prefix('#')?))
-        .unwrap_or(schema)
-}
-
-/// Returns the schema of a key in a table, also in one whose keys the operator chooses.
-fn key_schema<'a>(table: &'a Value, name: &str) -> Option<&'a Value> {
-    let by_pattern = || table["patternProperties"].as_object()?.values().next();
-    let any = || Some(&table["additionalProperties"]).filter(|schema| schema.is_object());
-    table["properties"]
-        .get(name)
-        .or_else(by_pattern)
-        .or_else(any)
 }
 
 /// Masks a text, except within a longer name such as that of a metric.
@@ -159,7 +95,7 @@ fn without_passwords(text: &str) -> String {
             .unwrap_or(after.len());
         let host = after[..end].rfind('@').map_or(0, |at| at + 1);
         if host > 0 {
-            clean += "***@";
+            clean.extend([MASK, "@"]);
         }
         clean += &after[host..end];
         rest = &after[end..];

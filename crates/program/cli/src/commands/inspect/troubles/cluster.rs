@@ -243,7 +243,7 @@ impl Cluster {
             ..reported_health(state, &contacts, summary.as_ref(), &leader.alarms())
         };
 
-        let mut shown = state_to_pb(state);
+        let mut shown = state_to_pb(state, twinsite_model::Role::Admin);
         shown
             .nodes
             .iter_mut()

@@ -1,4 +1,5 @@
 use super::*;
+use twinsite_model::secrets::{MARK, key_schema};
 use twinsite_node_config::schemas;
 
 const CLUSTER: &str = r#"
@@ -76,8 +77,8 @@ fn marked_and_unknown_keys_are_masked_in_every_part() {
         "anna",
         "Authorization",
         "/open",
-        "/ready?***",
-        "/v2{path}?***",
+        "/ready?(masked)",
+        "/v2{path}?(masked)",
         "/bin/route",
         "a@example.org",
     ] {
@@ -140,8 +141,7 @@ fn every_key_with_free_text_is_marked_secret_or_listed_as_open() {
 fn passwords_in_urls_are_masked() {
     let text = "url = \"redis://ada:se@c'ret@10.3.0.9:6379/0\"\n\
          see https://example.org/a@b and smtps://x:y@mail";
-    let clean =
-        "url = \"redis://***@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://***@mail";
+    let clean = "url = \"redis://(masked)@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://(masked)@mail";
     assert_eq!(without_passwords(text), clean);
     assert_eq!(without_passwords("nothing ://"), "nothing ://");
 }
