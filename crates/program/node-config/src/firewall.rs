@@ -9,14 +9,36 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use twinsite_model::ClusterSpec;
-use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::spec::{NodeSpec, UpstreamSpec};
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec, UpstreamSpec};
+use twinsite_model::{ClusterSpec, UpstreamName};
 
 /// The table of the rules, in the family `inet`.
 pub const TABLE: &str = "twinsite_host";
 /// The file beside `node.toml` that has the operator's own rules.
 pub const ADDITIONS_FILE: &str = "firewall.nft";
+
+/// What only a node's own host knows. The default suits a command on another machine.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostFacts {
+    /// The address of the metrics in its `node.toml`.
+    pub metrics: Option<SocketAddr>,
+    /// The upstreams that run there under a host name, or at an address that the node lacks in the
+    /// specification.
+    pub upstreams: BTreeSet<UpstreamName>,
+    /// The addresses at which the node listens in place of its `public_addresses`, behind NAT.
+    pub inner_addresses: Vec<IpAddr>,
+}
+
+impl HostFacts {
+    pub fn has_upstream(
+        &self,
+        spec: &ClusterSpec,
+        node: &NodeSpec,
+        upstream: &UpstreamSpec,
+    ) -> bool {
+        self.upstreams.contains(&upstream.name) || spec.is_on_host(upstream, node)
+    }
+}
 
 /// A local port that only nodes may reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,8 +93,8 @@ impl RulesLabel {
 }
 
 impl HostRules {
-    /// Returns the rules for a node's host. `metrics` is the address from its `node.toml`.
-    pub fn of_node(spec: &ClusterSpec, node: &NodeSpec, metrics: Option<SocketAddr>) -> Self {
+    /// Returns the rules for a node's host.
+    pub fn of_node(spec: &ClusterSpec, node: &NodeSpec, facts: &HostFacts) -> Self {
         let only_nodes = |port, why| RestrictedPort {
             port,
             why,
@@ -80,7 +102,7 @@ impl HostRules {
         };
         let mut restricted = vec![only_nodes(node.peer.port(), "Consensus and reports.")];
 
-        restricted.extend(metrics.map(|metrics| RestrictedPort {
+        restricted.extend(facts.metrics.map(|metrics| RestrictedPort {
             port: metrics.port(),
             why: "Metrics.",
             admits_monitors: true,
@@ -89,11 +111,12 @@ impl HostRules {
         let redis = spec.redis_server(node.id);
         restricted.extend(redis.map(|redis| only_nodes(redis.address.port(), "Redis.")));
 
-        let upstreams = spec.upstreams.iter().filter(|it| runs_on_host(it, node));
+        let upstreams = spec.upstreams.iter();
+        let upstreams = upstreams.filter(|it| facts.has_upstream(spec, node, it));
         restricted.extend(upstreams.filter_map(upstream_restriction));
 
         let of_names = spec.names().flat_map(|ip| &ip.ports).flat_map(|port| {
-            let addresses = node.public_addresses.iter();
+            let addresses = node.public_addresses.iter().chain(&facts.inner_addresses);
             addresses.map(|address| SocketAddr::new(*address, *port))
         });
         let own = node.http.iter().chain(&node.https).copied().chain(of_names);
@@ -121,7 +144,8 @@ impl HostRules {
             .chain(own)
             .filter(|address| restricted.iter().any(|it| it.port == address.port()))
             .collect();
-        let nodes = node_addresses(spec);
+        let nodes = spec.nodes.iter().flat_map(|node| spec.addresses_of(node));
+        let nodes: BTreeSet<_> = nodes.collect();
 
         // The port of the metrics is left out, because it does not follow from the specification.
         let ports = restricted.iter().filter(|it| !it.admits_monitors);
@@ -211,35 +235,13 @@ impl HostRules {
     }
 }
 
-/// Returns the source addresses that the rules admit.
-pub fn node_addresses(spec: &ClusterSpec) -> BTreeSet<IpAddr> {
-    let nodes = spec.nodes.iter();
-    let addresses = nodes.flat_map(|node| node.http.iter().chain([&node.peer, &node.api]));
-    addresses.map(SocketAddr::ip).collect()
-}
-
-/// Whether an upstream has one of a node's addresses.
-pub fn runs_on_host(upstream: &UpstreamSpec, node: &NodeSpec) -> bool {
-    let Ok(address) = upstream.address.parse::<SocketAddr>() else {
-        return false;
-    };
-    let own = node.http.iter().chain(&node.https);
-    own.chain([&node.peer, &node.api])
-        .any(|own| own.ip() == address.ip())
-}
-
 /// Returns `None` for a Unix socket.
 pub fn upstream_port(upstream: &UpstreamSpec) -> Option<u16> {
     upstream.address.rsplit_once(':')?.1.parse().ok()
 }
 
-/// Whether an upstream reads the client's address from forwarded headers or a PROXY header.
-pub fn trusts_senders(upstream: &UpstreamSpec) -> bool {
-    !upstream.is_tcp() || upstream.proxy_protocol.is_some()
-}
-
 fn upstream_restriction(upstream: &UpstreamSpec) -> Option<RestrictedPort> {
-    let port = upstream_port(upstream).filter(|_| trusts_senders(upstream))?;
+    let port = upstream_port(upstream).filter(|_| upstream.trusts_senders())?;
     Some(RestrictedPort {
         port,
         why: "An upstream trusts the client details in forwarded headers from any sender.",
@@ -272,7 +274,11 @@ mod tests {
     }
 
     fn label(spec: &ClusterSpec, metrics: Option<SocketAddr>) -> RulesLabel {
-        HostRules::of_node(spec, &spec.nodes[0], metrics).label()
+        let facts = HostFacts {
+            metrics,
+            ..HostFacts::default()
+        };
+        HostRules::of_node(spec, &spec.nodes[0], &facts).label()
     }
 
     #[test]
@@ -296,6 +302,25 @@ mod tests {
 
         spec.routes.clear();
         assert_eq!(label(&spec, None), before);
+    }
+
+    #[test]
+    fn behind_nat_clients_reach_the_inner_address() {
+        let mut spec = example();
+        spec.floating_ips[0].address = None;
+        spec.floating_ips[0].records = vec!["meet.example.org".to_owned()];
+        spec.nodes[0].public_addresses = vec![[192, 0, 2, 1].into()];
+        spec.upstreams[0].address = "web-1:80".to_owned();
+
+        let facts = HostFacts {
+            metrics: None,
+            upstreams: [spec.upstreams[0].name.clone()].into(),
+            inner_addresses: vec![[172, 31, 0, 5].into()],
+        };
+        let table = HostRules::of_node(&spec, &spec.nodes[0], &facts).table();
+        let accepts = table.find("ip daddr 172.31.0.5 tcp dport 80 accept");
+        let drops = table.find("tcp dport 80 ip saddr != @nodes4 drop");
+        assert!(accepts.is_some() && accepts < drops, "{table}");
     }
 
     proptest! {

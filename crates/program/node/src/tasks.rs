@@ -51,6 +51,7 @@ pub use address::relay::relayed_addresses;
 pub use api::convert::{explanation, plan};
 pub use api::health::reported_health;
 pub use drills::coordinator::DrillCoordinator;
+pub use host_setup::host_facts::inspect_host;
 pub use monitor::notifications::{
     SharedAlarmTracker, notification_text, problem_messages, test_message,
 };

@@ -207,6 +207,8 @@ fn restores_lost_rules_only_while_the_firewall_is_on(field: &Field) {
         expect_open_ports(field, GRA, &[SSH, API, 8_081]);
     }
     assert!(!sbg.must("nft list tables").contains("twinsite_host"));
+    wait_for_status(field, "its firewall is enabled but off");
+    wait_for_status(field, "the internal ports of sbg-1");
     sbg.must("systemctl start twinsite-firewall");
 }
 
@@ -234,8 +236,11 @@ fn tells_of_rules_that_do_not_follow(field: &Field) {
     sbg.must("systemctl reload twinsite-firewall");
     retry("current rules", SOON, || {
         let status = field.try_out("twinsite status").out;
-        (!status.contains("firewall")).then_some(()).ok_or(status)
+        (!status.contains("firewall rules"))
+            .then_some(())
+            .ok_or(status)
     });
+    wait_for_status(field, &format!("the upstreams at {GRA}:22"));
     expect_open_ports(field, GRA, &[SSH, API, 8_081]);
 }
 
@@ -265,6 +270,55 @@ fn leaves_nothing_after_a_purge(field: &Field) {
 }
 
 #[test]
+fn the_firewall_holds_on_hosts_with_names_and_second_addresses() {
+    let Some(field) = bare_hosts() else {
+        return;
+    };
+    describe_service_on_hosts(&field, 3_000);
+
+    // Each kernel prefers a second address, which the specification lacks.
+    let second_of = |host: &str| format!("{host}99");
+    for host in TUTORIAL_HOSTS {
+        let (machine, second) = (field.host(host), second_of(host));
+        machine.must(&format!("ip address add {second} dev eth0"));
+        machine.must(&format!("echo {GRA} web-1 >> /etc/hosts"));
+        for other in TUTORIAL_HOSTS.iter().filter(|other| **other != host) {
+            machine.must(&format!("ip route add {other} dev eth0 src {second}"));
+        }
+    }
+    field.type_in(&format!(
+        "sed -i 's/{GRA}:3000/web-1:3000/' meet/cluster.toml"
+    ));
+    field.type_in(DEPLOY);
+    expect_as_promised(&field, FLOATING, 8_080);
+
+    println!("a stop of another unit");
+    let gra = field.host(GRA);
+    gra.must("systemctl start nftables && systemctl stop nftables && systemctl start nftables");
+    expect_as_promised(&field, FLOATING, 8_080);
+
+    println!("a leader that gets a new address while the witness is down");
+    let witness = field.host(WITNESS);
+    field.type_in("twinsite members lead sbg-1");
+    witness.must("systemctl stop twinsite-node");
+    apply(
+        &field,
+        &format!("s/{SBG}:7100/{}:7100/", second_of(SBG)),
+        "--force",
+    );
+    retry("the leader", SOON, || {
+        let led = field.try_out("twinsite members lead sbg-1");
+        (led.code == 0).then_some(()).ok_or(led.err)
+    });
+    witness.must("systemctl start twinsite-node");
+    witness.wait(&format!(
+        "nft list tables && nft list ruleset | grep -F {}",
+        second_of(SBG)
+    ));
+    wait_for_status(&field, "GOOD: ");
+}
+
+#[test]
 fn a_host_on_which_the_node_could_not_work_is_refused_beforehand() {
     let Some(field) = bare_hosts() else { return };
     describe_service_on_hosts(&field, 3_000);
@@ -274,7 +328,6 @@ fn a_host_on_which_the_node_could_not_work_is_refused_beforehand() {
          systemctl disable --now firewalld",
     );
 
-    let second_address = format!("10.2.0.99 dev eth0 && ip route add {GRA} dev eth0 src 10.2.0.99");
     for (cause, message, repair) in [
         (
             "ufw allow 22 && ufw allow 7100:7101/tcp && ufw --force enable",
@@ -296,11 +349,6 @@ fn a_host_on_which_the_node_could_not_work_is_refused_beforehand() {
             "systemctl start web@6380 && until ss -ltn | grep :6380; do sleep 0.1; done",
             "the server at 10.2.0.1:6380 is no Redis",
             "systemctl stop web@6380",
-        ),
-        (
-            &format!("ip address add {second_address}"),
-            "reaches other nodes from 10.2.0.99",
-            "ip address delete 10.2.0.99/32 dev eth0",
         ),
     ] {
         sbg.must(cause);

@@ -11,6 +11,7 @@ use super::address::paths::{KernelNetwork, KernelProbeSender};
 use super::address::preflight::Preflight;
 use super::address::providers::ProviderCallRunners;
 use super::address::relay::HostRelay;
+use super::drills::runner::ClusterAccess;
 use super::monitor::health_votes::VoteSource;
 use super::monitor::observe::ObservationSources;
 use super::monitor::readiness::ReadinessMonitor;
@@ -34,7 +35,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use twinsite_announce::Announcer;
 use twinsite_api::WatchHub;
 use twinsite_cluster_tasks::{
     BootstrapInput, PathMonitor, PermitIssuer, RecoveryNote, ReportBuilder, SHUTDOWN_DRAIN_MAX,
@@ -253,11 +253,6 @@ impl Assembly {
         let sender = Arc::new(KernelProbeSender::new(loaded.node.dial.clone()));
         let paths = PathMonitor::new(Arc::clone(&shared.node), network, sender);
         let path_observations = paths.observations();
-        let files = loaded
-            .node
-            .instances
-            .iter()
-            .map(|instance| (instance.upstream.clone(), instance.announced_file.clone()));
 
         let node = Arc::clone(&shared.node);
         let sessions = shared.sessions.clone();
@@ -267,9 +262,7 @@ impl Assembly {
                 spec: loaded.spec.clone(),
                 recovery,
             },
-            instances: self
-                .announced
-                .files(Announcer::new(files.collect::<Vec<_>>())),
+            instances: self.announced.files(),
             external_probes: outside.answers(),
             paths,
             observations: ReportBuilder::new(
@@ -355,7 +348,9 @@ impl Assembly {
             known_spec::keep_stored(config.clone(), node.raft.clone(), node.quorum.clone());
         tasks.optional("the copy of the specification", storing);
 
-        let following = host_setup::firewall::keep_current(config.clone(), Arc::clone(shared));
+        let access = ClusterAccess::new(loaded, shared);
+        let following =
+            host_setup::firewall::keep_current(config.clone(), Arc::clone(shared), access);
         tasks.optional("the rules of the firewall", following);
 
         let watching = host_setup::installed::watch(Arc::clone(shared));

@@ -2,6 +2,7 @@
 //! Also watches the installed program.
 
 pub(super) mod firewall;
+pub(super) mod host_facts;
 pub(super) mod installed;
 pub(super) mod ports;
 
@@ -23,17 +24,25 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 struct SpecWatch {
     shared: Arc<NodeShared>,
     seen: Option<Revision>,
+    interval: Duration,
 }
 
 impl SpecWatch {
     const fn new(shared: Arc<NodeShared>) -> Self {
-        Self { shared, seen: None }
+        Self {
+            shared,
+            seen: None,
+            interval: RECHECK_INTERVAL,
+        }
     }
 
-    /// Returns the specification and this node's entry after a change, or after
-    /// [`RECHECK_INTERVAL`].
+    fn with_interval(self, interval: Duration) -> Self {
+        Self { interval, ..self }
+    }
+
+    /// Returns the specification and this node's entry after a change, or after the interval.
     async fn next(&mut self) -> (Arc<ClusterSpec>, NodeSpec) {
-        let due = Instant::now() + RECHECK_INTERVAL;
+        let due = Instant::now() + self.interval;
         loop {
             TokioRuntime::next_round(POLL_INTERVAL).await;
             record_task_progress();

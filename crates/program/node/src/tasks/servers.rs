@@ -218,11 +218,7 @@ fn start_api_server(
     hub: WatchHub,
     callers: CallerAuthoriser,
 ) -> Result<(), NodeError> {
-    let access = ClusterAccess {
-        cluster: loaded.spec.cluster.clone(),
-        credentials: shared.credentials.clone(),
-        dial: loaded.node.dial.clone(),
-    };
+    let access = ClusterAccess::new(loaded, shared);
     let backend = Arc::new(NodeBackend::new(
         Arc::clone(shared),
         access,

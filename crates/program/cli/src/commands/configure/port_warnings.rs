@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_api::{Client, v1};
 use twinsite_model::{ClusterSpec, Format, NodeId};
-use twinsite_node_config::firewall::HostRules;
+use twinsite_node_config::firewall::{HostFacts, HostRules};
 
 /// Time for the reports of all hosts.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -41,7 +41,7 @@ pub(super) fn older_hosts(
         let before = former.node(NodeId(node.id))?;
         let after = wanted.node(NodeId(node.id))?;
 
-        let rules = |spec, node| HostRules::of_node(spec, node, None).label();
+        let rules = |spec, node| HostRules::of_node(spec, node, &HostFacts::default()).label();
         let is_concerned = before != after || rules(former, before) != rules(wanted, after);
         (is_older && is_concerned).then(|| {
             format!(

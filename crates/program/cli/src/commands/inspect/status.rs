@@ -52,6 +52,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
     let (mut views, notice) = fetch_views(client, arguments.local).await?;
     let mut certificates = Vec::new();
     let mut hosts = Vec::new();
+    let mut open_ports = Vec::new();
 
     let mut bootstrap = None;
     if notice.is_none()
@@ -83,6 +84,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
         };
         certificates = warnings;
         hosts = checks.differences;
+        open_ports = checks.open_ports;
 
         for ip in view
             .response
@@ -101,6 +103,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
     let screen = StatusScreen {
         certificates,
         hosts,
+        open_ports,
         bootstrap,
         ..screen
     };
@@ -149,6 +152,8 @@ pub(super) struct StatusScreen<'a> {
     certificates: Vec<String>,
     /// Differences between the hosts.
     hosts: Vec<String>,
+    /// The internal ports that twinsite's firewall does not close.
+    open_ports: Vec<String>,
     /// The warning about hosts that may still found a cluster.
     bootstrap: Option<String>,
 }
@@ -163,6 +168,7 @@ impl<'a> StatusScreen<'a> {
             notice,
             certificates: Vec::new(),
             hosts: Vec::new(),
+            open_ports: Vec::new(),
             bootstrap: None,
         })
     }
@@ -199,6 +205,8 @@ impl<'a> StatusScreen<'a> {
             "format_held_until_ms": self.health.format_held_until_ms,
             "certificates_due": self.certificates,
             "host_differences": self.hosts,
+            "open_ports": self.open_ports,
+            "application_site": Some(&self.state.application_site).filter(|site| !site.is_empty()),
             "drill": self.state.drill.as_ref().map(live_text::drill_json),
             "redis": self.state.redis.as_ref().map(crate::commands::operate::redis::redis_json),
             "last_drill": self.state.last_drill.as_ref().map(live_text::drill_json),
@@ -334,6 +342,11 @@ impl<'a> StatusScreen<'a> {
             ));
         }
 
+        for line in &self.open_ports {
+            let line = twinsite_diagnostics::one_line(line);
+            text.push_str(&format!("  open       {line}\n"));
+        }
+
         for line in &self.certificates {
             text.push_str(&format!("{line}\n"));
         }
@@ -347,6 +360,11 @@ impl<'a> StatusScreen<'a> {
         }
         for difference in self.misannounced() {
             text.push_str(&format!("  DIFFERS    {difference}\n"));
+        }
+
+        if !self.state.application_site.is_empty() {
+            let site = &self.state.application_site;
+            text.push_str(&format!("\napplication  runs at {site} only\n"));
         }
 
         if let Some(redis) = &self.state.redis {

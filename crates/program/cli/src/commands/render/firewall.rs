@@ -2,12 +2,14 @@
 
 use super::CliError;
 use super::input::{Fragment, Host, RenderInput};
+use crate::runtime::runtime;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::Path;
 use twinsite_model::spec::{NodeSpec, UpstreamSpec};
-use twinsite_node_config::firewall::{HostRules, TABLE, trusts_senders, upstream_port};
+use twinsite_node::tasks::inspect_host;
+use twinsite_node_config::firewall::{HostFacts, HostRules, TABLE, upstream_port};
 
 /// `is_managed`: whether the host's node may replace the rules.
 pub(super) fn render(
@@ -18,7 +20,7 @@ pub(super) fn render(
     let (name, rules, open) = match host {
         Host::Node(node) => (
             node.name.to_string(),
-            HostRules::of_node(&known.spec, node, metrics_address(known, node)),
+            HostRules::of_node(&known.spec, node, &host_facts(known, node)?),
             open_at_node(known, node)?,
         ),
         Host::Upstream(upstream) => (
@@ -56,10 +58,13 @@ pub(super) fn render(
     Ok(Fragment { path, text })
 }
 
-fn metrics_address(known: &RenderInput, node: &NodeSpec) -> Option<SocketAddr> {
+/// Inspects this machine, if it is the node's host.
+fn host_facts(known: &RenderInput, node: &NodeSpec) -> Result<HostFacts, CliError> {
     let config = known.local_node.as_ref();
-    let config = config.filter(|config| config.node == node.name)?;
-    Some(config.metrics.as_ref()?.listen)
+    let Some(config) = config.filter(|config| config.node == node.name) else {
+        return Ok(HostFacts::default());
+    };
+    Ok(runtime()?.block_on(inspect_host(config, &known.spec, node)))
 }
 
 /// Returns a line for each port of the cluster that this host may have, and the rules leave open.
@@ -95,7 +100,7 @@ fn left_open(known: &RenderInput, host: &Host<'_>, rules: &HostRules) -> Vec<Str
             continue;
         }
 
-        let advice = if trusts_senders(upstream) {
+        let advice = if upstream.trusts_senders() {
             "Restrict that port, because the server trusts the client details from any sender."
         } else {
             "The server may have clients of its own, such as replicas."

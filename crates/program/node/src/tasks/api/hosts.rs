@@ -246,6 +246,7 @@ fn inspect(
             .chain(firewall::obstacle(config, spec, shared.node.me, true))
             .chain(former_room_store(shared, spec))
             .collect(),
+        firewall: firewall::report(config, spec, shared.node.me),
         not_followed: wanted
             .map(|wanted| not_followed(shared, config, spec, wanted))
             .unwrap_or_default(),

@@ -34,6 +34,7 @@ use twinsite_model::dial::DialMap;
 use twinsite_model::released_text::node_as_author;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterName, ClusterSpec, DrillId, FloatingIpName, RequestId, State};
+use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::identity::server_name;
 use twinsite_node_config::live_credentials::LiveCredentials;
 
@@ -58,6 +59,14 @@ pub(crate) struct ClusterAccess {
 }
 
 impl ClusterAccess {
+    pub(crate) fn new(loaded: &HostConfig, shared: &NodeShared) -> Self {
+        Self {
+            cluster: loaded.spec.cluster.clone(),
+            credentials: shared.credentials.clone(),
+            dial: loaded.node.dial.clone(),
+        }
+    }
+
     /// Returns the settings of a client of these nodes, with this node's current certificate.
     pub(crate) fn options(&self, endpoints: Vec<SocketAddr>) -> ClientOptions {
         let options = ClientOptions::new(

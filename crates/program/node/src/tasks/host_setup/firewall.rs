@@ -1,7 +1,9 @@
 //! Keeps the host's firewall rules current. Only `twinsite-firewall` or the operator loads them in
 //! the first place, so a host without rules gets none.
 
-use super::SpecWatch;
+use super::host_facts::inspect_host;
+use super::{RECHECK_INTERVAL, SpecWatch};
+use crate::tasks::drills::runner::ClusterAccess;
 use crate::tasks::shared::NodeShared;
 use parking_lot::Mutex;
 use std::io;
@@ -13,15 +15,24 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+use twinsite_api::{Client, v1};
+use twinsite_cluster_tasks::timing;
+use twinsite_consensus::TokioRuntime;
 use twinsite_controller::FaultKind;
 use twinsite_floating_ip::RuleComments;
-use twinsite_model::spec::NodeSpec;
+use twinsite_model::spec::{NodeSpec, UpstreamSpec, stored_from_json};
 use twinsite_model::{ClusterSpec, NodeId};
 use twinsite_node_config::config::NodeConfig;
-use twinsite_node_config::firewall::{ADDITIONS_FILE, HostRules, RulesLabel, TABLE};
+use twinsite_node_config::firewall::{
+    ADDITIONS_FILE, HostFacts, HostRules, RulesLabel, TABLE, upstream_port,
+};
 
 const NFT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval at which the node looks for its rules. Their ports are open while they are lost.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The link that `systemctl enable twinsite-firewall` creates.
+const ENABLED_LINK: &str = "/etc/systemd/system/multi-user.target.wants/twinsite-firewall.service";
 /// The file that exists while `twinsite-firewall` is active.
 const LOADED_MARKER: &str = "/run/twinsite-firewall.loaded";
 const RENDER_AGAIN: &str = "load the output of `twinsite render firewall` there, or enable \
@@ -36,6 +47,8 @@ static COMMENTS: LazyLock<Option<Mutex<RuleComments>>> =
 enum LoadedRules {
     /// The kernel has no rules for this node.
     Absent,
+    /// `twinsite-firewall` is enabled, but has stopped or failed.
+    Stopped,
     /// `twinsite-firewall` is active, but another program has removed its rules.
     Lost,
     Current,
@@ -59,6 +72,10 @@ impl LoadedRules {
         }
     }
 
+    const fn are_in_force(self) -> bool {
+        !matches!(self, Self::Absent | Self::Stopped | Self::Lost)
+    }
+
     /// Asks the kernel. The call blocks.
     fn read(me: &NodeSpec, wanted: RulesLabel) -> Self {
         // A demo must not touch the rules of a real node on the same host.
@@ -75,33 +92,50 @@ impl LoadedRules {
         if comments.is_empty() && Path::new(LOADED_MARKER).exists() {
             return Self::Lost;
         }
+        if comments.is_empty() && Path::new(ENABLED_LINK).is_symlink() {
+            return Self::Stopped;
+        }
         Self::of(&comments, wanted)
     }
 }
 
-fn rules(config: &NodeConfig, spec: &ClusterSpec, me: &NodeSpec) -> HostRules {
-    let metrics = config.metrics.as_ref().map(|metrics| metrics.listen);
-    HostRules::of_node(spec, me, metrics).managed()
-}
-
 /// Replaces outdated rules, or reports them as a fault. Never returns.
-pub(in crate::tasks) async fn keep_current(config: NodeConfig, shared: Arc<NodeShared>) {
-    let mut watch = SpecWatch::new(Arc::clone(&shared));
+pub(in crate::tasks) async fn keep_current(
+    config: NodeConfig,
+    shared: Arc<NodeShared>,
+    access: ClusterAccess,
+) {
+    let mut watch = SpecWatch::new(Arc::clone(&shared)).with_interval(CHECK_INTERVAL);
+    let mut wanted: Option<WantedRules> = None;
     loop {
-        let (spec, me) = watch.next().await;
-        let rules = rules(&config, &spec, &me);
-        let wanted = rules.label();
-        let Ok(loaded) = spawn_blocking(move || LoadedRules::read(&me, wanted)).await else {
+        let Some((spec, me)) = next_spec(&mut watch, &shared, &access).await else {
+            continue;
+        };
+
+        let known = wanted.take().filter(|it| it.is_current(&spec));
+        let current = match known {
+            Some(known) => known,
+            None => WantedRules::new(&config, spec, &me).await,
+        };
+        let wanted = wanted.insert(current);
+
+        let label = wanted.rules.label();
+        let Ok(loaded) = spawn_blocking(move || LoadedRules::read(&me, label)).await else {
             continue;
         };
 
         let fault = match loaded {
             LoadedRules::Absent | LoadedRules::Current | LoadedRules::Unlabelled => None,
+            LoadedRules::Stopped => Some(
+                "its firewall is enabled but off, so its internal ports are open; run `systemctl \
+                 start twinsite-firewall` there, or disable that service"
+                    .to_owned(),
+            ),
             LoadedRules::OutdatedManual => Some(format!(
                 "its firewall rules were loaded by hand, and are outdated; {RENDER_AGAIN}"
             )),
             LoadedRules::Outdated | LoadedRules::Lost => {
-                let replaced = replace(&config, rules, loaded).await;
+                let replaced = replace(&config, wanted.rules.clone(), loaded).await;
                 replaced.err().map(|why| {
                     format!(
                         "its firewall rules are outdated or lost, and cannot be replaced ({why}); \
@@ -114,6 +148,93 @@ pub(in crate::tasks) async fn keep_current(config: NodeConfig, shared: Arc<NodeS
     }
 }
 
+/// The rules that this host should have.
+struct WantedRules {
+    spec: Arc<ClusterSpec>,
+    rules: HostRules,
+    /// The time at which the host's addresses and the upstreams' names are looked up again.
+    expire_at: Instant,
+}
+
+impl WantedRules {
+    async fn new(config: &NodeConfig, spec: Arc<ClusterSpec>, me: &NodeSpec) -> Self {
+        let facts = inspect_host(config, &spec, me).await;
+        Self {
+            rules: HostRules::of_node(&spec, me, &facts).managed(),
+            spec,
+            expire_at: Instant::now() + RECHECK_INTERVAL,
+        }
+    }
+
+    fn is_current(&self, spec: &Arc<ClusterSpec>) -> bool {
+        Arc::ptr_eq(&self.spec, spec) && Instant::now() < self.expire_at
+    }
+}
+
+/// Returns the specification that the rules must follow, and this node's entry.
+///
+/// Outdated rules may drop the leader, if that has got its address while this node was down. The
+/// node would then never learn of the change. So a node without a quorum asks the others.
+async fn next_spec(
+    watch: &mut SpecWatch,
+    shared: &NodeShared,
+    access: &ClusterAccess,
+) -> Option<(Arc<ClusterSpec>, NodeSpec)> {
+    let node = &shared.node;
+    let own = timeout(RECHECK_INTERVAL, watch.next()).await.ok();
+    if node.quorum.is_known::<TokioRuntime>(&timing(&node.raft)) {
+        return own;
+    }
+
+    // Without rules, nothing keeps the leader out.
+    let known = node.raft.state().spec.clone()?;
+    let me = known.node(node.me)?;
+    let label = HostRules::of_node(&known, me, &HostFacts::default()).label();
+    if !LoadedRules::read(me, label).are_in_force() {
+        return own;
+    }
+
+    let Some(agreed) = spec_of_quorum(&known, access).await else {
+        return own;
+    };
+    let me = agreed.node(node.me)?.clone();
+    Some((Arc::new(agreed), me))
+}
+
+/// Returns the specification of any node that has a quorum. The rules leave its API open.
+async fn spec_of_quorum(known: &ClusterSpec, access: &ClusterAccess) -> Option<ClusterSpec> {
+    let voters = known.nodes.iter().filter(|node| node.kind.votes());
+    let client = Client::new(access.options(voters.map(|node| node.api).collect())).ok()?;
+
+    let responses = client.local_states().await.into_iter();
+    let mut responses = responses.filter_map(|(_, response)| response.ok());
+    let state = responses.find(|response| response.has_quorum)?.state?;
+    stored_from_json(state.spec_json.as_bytes()).ok()
+}
+
+/// Returns what the rules in the kernel protect; `None` in a demo. The call blocks.
+pub(in crate::tasks) fn report(
+    config: &NodeConfig,
+    spec: &ClusterSpec,
+    me: NodeId,
+) -> Option<v1::FirewallReport> {
+    let me = spec.node(me).filter(|me| !me.peer.ip().is_loopback())?;
+    let facts = Handle::current().block_on(inspect_host(config, spec, me));
+    let rules = HostRules::of_node(spec, me, &facts);
+    let is_loaded = LoadedRules::read(me, rules.label()).are_in_force();
+
+    let rules = rules.sparing_ssh();
+    let is_closed = |upstream: &&UpstreamSpec| {
+        facts.has_upstream(spec, me, upstream)
+            && upstream_port(upstream).is_some_and(|port| rules.restricts(port))
+    };
+    let closed = spec.upstreams.iter().filter(is_closed);
+    Some(v1::FirewallReport {
+        loaded: is_loaded,
+        upstreams: closed.map(|it| it.name.to_string()).collect(),
+    })
+}
+
 /// Returns why the rules of this host would not follow `spec`, unless that is a fault already. The
 /// call blocks.
 pub(in crate::tasks) fn obstacle(
@@ -123,7 +244,8 @@ pub(in crate::tasks) fn obstacle(
     is_in_force: bool,
 ) -> Option<String> {
     let me = spec.node(me)?;
-    let rules = rules(config, spec, me);
+    let facts = Handle::current().block_on(inspect_host(config, spec, me));
+    let rules = HostRules::of_node(spec, me, &facts).managed();
     match LoadedRules::read(me, rules.label()) {
         LoadedRules::Unlabelled => Some(format!(
             "has firewall rules of an older version, which follow no change; {RENDER_AGAIN}"
