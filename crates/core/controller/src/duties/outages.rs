@@ -247,6 +247,9 @@ impl AddressMeter {
     fn measure(&mut self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<Outage> {
         self.note_arrival(view, ip);
 
+        // The address may respond before any upstream has run, but no client has lost a service.
+        self.awaits_first_service |= self.running.is_none() && view.state.has_never_served();
+
         let service = service::of(view, ip);
         if self.running.is_none() && !self.awaits_first_service {
             let outage = self.evident_outage(view, ip, &service);

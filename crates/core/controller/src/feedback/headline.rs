@@ -42,6 +42,8 @@ pub struct Summary {
 /// The most important fact about the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Headline {
+    /// A new cluster lacks only the start of some upstreams.
+    AwaitsStart,
     /// Clients do not get the service at this address.
     NotServed(FloatingIpName),
     /// These routes serve no client, although their addresses work.
@@ -92,7 +94,8 @@ impl Headline {
             | Self::NoCertificate
             | Self::Alarm(_)
             | Self::Lossy(_) => Severity::Critical,
-            Self::Moving(..)
+            Self::AwaitsStart
+            | Self::Moving(..)
             | Self::ProbesFail(_)
             | Self::NoFailover
             | Self::Problems(_)
@@ -195,6 +198,12 @@ fn served_entrances(view: &View<'_>) -> Vec<FloatingIpName> {
 fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     let ips = || view.spec.service_ips();
 
+    let is_moving = ips().any(|ip| view.operation(&ip.name).is_some());
+    let awaits_reports = view.awaits_first_reports(&view.spec.nodes).is_some();
+    if matches!(problems, [only] if only.awaits_start()) && !is_moving && !awaits_reports {
+        return Headline::AwaitsStart;
+    }
+
     // `down` also finds outages that the impact may miss, such as that of a lost owner. A missing
     // certificate is left out, because it has a headline of its own.
     let down = problems
@@ -243,7 +252,7 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
         return Headline::Alarm(alarm.clone());
     }
 
-    if view.awaits_first_reports(&view.spec.nodes).is_some() {
+    if awaits_reports {
         return Headline::NewLeader(me);
     }
     if let Some(route) = routes::unconfirmed(view) {

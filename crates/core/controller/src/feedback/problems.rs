@@ -46,6 +46,13 @@ pub struct Problem {
     pub repair: Option<Repair>,
 }
 
+impl Problem {
+    /// Whether the problem is only that upstreams of a new cluster have not been started yet.
+    pub const fn awaits_start(&self) -> bool {
+        matches!(self.cause, Cause::Unstarted(_))
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
     Paused,
@@ -80,6 +87,8 @@ pub enum Cause {
         /// One of their probes; `None` while the leader has no votes.
         probe: Option<ProbeFailure>,
     },
+    /// The operator of a new cluster has not started these upstreams yet.
+    Unstarted(Vec<UpstreamName>),
     /// The loss of an owner's host would not be survived, for a reason that raises no alarm.
     NoFailover(String),
     /// These nodes cannot serve clients, for the same reason.
@@ -108,8 +117,8 @@ pub enum Repair {
     Rollback(Revision),
 }
 
-/// Returns the problems, the most important first.
-pub(crate) fn all(view: &View<'_>, me: NodeId) -> Vec<Problem> {
+/// Returns each cause with the symptoms that it explains.
+fn groups(view: &View<'_>, me: NodeId) -> Vec<(Cause, Vec<Symptom>)> {
     // The symptoms come with causes before their effects. So the first remaining symptom starts a
     // group, and takes all symptoms that its cause explains.
     let mut left = symptoms::all(view, me);
@@ -121,10 +130,37 @@ pub(crate) fn all(view: &View<'_>, me: NodeId) -> Vec<Problem> {
             .collect();
         groups.push((cause, explained));
     }
+    groups
+}
 
-    let mut problems: Vec<_> = groups
+/// Returns the conditions that hold only because upstreams have not been started yet. No user has
+/// lost anything, so they raise no alarm.
+pub(crate) fn conditions_before_start(view: &View<'_>, me: NodeId) -> Vec<Alarm> {
+    if view.state.unstarted.is_empty() {
+        return Vec::new();
+    }
+
+    let groups = groups(view, me);
+    let mut causes = groups.iter().map(|(cause, _)| cause);
+    let Some(unstarted) = causes.find(|it| matches!(it, Cause::Unstarted(_))) else {
+        return Vec::new();
+    };
+
+    // Another cause, such as the running order of the first certificate, may have taken a symptom.
+    let symptoms = groups.iter().flat_map(|(_, symptoms)| symptoms);
+    let explained = symptoms.filter(|symptom| explains(view, unstarted, symptom));
+    explained.filter_map(Symptom::alarm).cloned().collect()
+}
+
+/// Returns the problems, the most important first.
+pub(crate) fn all(view: &View<'_>, me: NodeId) -> Vec<Problem> {
+    let mut problems: Vec<_> = groups(view, me)
         .into_iter()
-        .map(|(cause, symptoms)| problem(view, cause, &symptoms))
+        .map(|(cause, symptoms)| match cause {
+            // A service that has never run has no outage.
+            Cause::Unstarted(_) => problem(view, cause, &[]),
+            _ => problem(view, cause, &symptoms),
+        })
         .collect();
     problems.sort_by_key(|it| {
         (
@@ -182,9 +218,11 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
             // On a route to a database's primary, the replicas fail the health probe on purpose.
             let upstreams = upstreams.filter(|upstream| !view.state.has_other_role(&upstream.name));
             let names: Vec<_> = upstreams.map(|upstream| upstream.name.clone()).collect();
-            Cause::Upstreams {
-                probe: upstreams::example(view, &names),
-                names,
+            let probe = upstreams::example(view, &names);
+            if upstreams::await_start(view, &names, probe.as_ref()) {
+                Cause::Unstarted(names)
+            } else {
+                Cause::Upstreams { names, probe }
             }
         }
         Symptom::NoCertificate => {
@@ -285,7 +323,9 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                     .node_fault()
                     .is_some_and(|(_, why)| NodeFaultSubject::of(why).is_certificate())
         }
-        Cause::Upstreams { .. } => upstreams::explain(view, symptom, |_| true),
+        Cause::Upstreams { .. } | Cause::Unstarted(_) => {
+            upstreams::explain(view, symptom, |_| true)
+        }
         Cause::Alarm(Alarm::RedisMissing) => {
             // An upstream whose health page needs the session store fails with Redis. All upstreams
             // share that store, so Redis is blamed only if none is healthy.

@@ -50,6 +50,9 @@ impl Summary {
                 down(state, std::iter::once(ip).chain(others))
                     + &self.other_entrance(state, ip).unwrap_or_default()
             }
+            Headline::AwaitsStart => {
+                "The cluster is set up, and waits for its upstreams".to_owned()
+            }
             Headline::RoutesDown(routes) => routes_down(routes),
             Headline::ProbesFail(route) => {
                 format!("All probes of {route} fail, and no client has confirmed it yet")
@@ -134,6 +137,7 @@ impl Summary {
             {
                 self.headline_text(state) + "."
             }
+            (Cause::Unstarted(_), _) => "They get no clients, and raise no alarm yet.".to_owned(),
             (Cause::Paused, _) => "A failed owner is not replaced.".to_owned(),
             (Cause::NoCertificate { .. }, _) => {
                 "Browsers reject the service without a valid certificate.".to_owned()
@@ -219,6 +223,7 @@ impl Cause {
                 )
             }
             Self::Upstreams { names, probe } => unhealthy(state, names, probe.as_ref()),
+            Self::Unstarted(names) => format!("Not started yet: {}", list(names)),
             Self::NodeFault { nodes, why } => {
                 format!("{} cannot serve clients: {why}", names(nodes))
             }
@@ -280,6 +285,9 @@ fn remedy(state: &State, problem: &Problem) -> String {
             );
         }
         Cause::Upstreams { .. } => "`twinsite upstream list` shows each probe.",
+        Cause::Unstarted(_) => {
+            "Start them. If they run, `twinsite upstream list` shows each probe."
+        }
         // For the remaining causes, a failover that would end the outage comes before the
         // diagnosis.
         _ if problem.repair == Some(Repair::Failover)

@@ -180,6 +180,7 @@ fn concerns(
         Cause::NoCertificate { .. } => {
             certificates_changed() || addresses_changed() || routes_changed()
         }
+        Cause::Unstarted(_) => false,
         // The page that the health probes request may need Redis.
         Cause::Upstreams { names, .. } => {
             // `stands_for` matches an upstream's own name, and the names of a dynamic upstream's

@@ -6,7 +6,12 @@ use crate::evidence::routes::{self, AddressRoutes, RouteState};
 use crate::evidence::view::View;
 use crate::feedback::notice::Alarm;
 use crate::report::ProbeReply;
-use twinsite_model::{RouteId, SiteName, UpstreamName, Verdict};
+use std::time::Duration;
+use twinsite_model::{Generation, RouteId, SiteName, UpstreamName, Verdict};
+
+/// Time after the founding for which an upstream may stay unstarted while others run. Afterwards
+/// the service may have clients, who need their standby.
+const START_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// The present result of one failing probe, as an example for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +39,28 @@ pub(super) fn example(view: &View<'_>, names: &[UpstreamName]) -> Option<ProbeFa
         })
     });
     of_route.or_else(|| best_reply(view, names))
+}
+
+/// Whether these upstreams are unhealthy only because the operator of a new cluster has not started
+/// them yet. `probe` is their most telling probe.
+pub(super) fn await_start(
+    view: &View<'_>,
+    names: &[UpstreamName],
+    probe: Option<&ProbeFailure>,
+) -> bool {
+    let state = view.state;
+    // A restored cluster has had clients, and an upstream that responds has been started.
+    let is_restored = state.generation > Generation(1);
+    let responds = probe.is_some_and(|it| it.reply != ProbeReply::Unreached || it.is_refuted);
+    if is_restored || responds || !names.iter().all(|name| state.unstarted.contains(name)) {
+        return false;
+    }
+
+    let is_recent = |name| {
+        let verdict = state.verdicts.get(name);
+        verdict.is_some_and(|verdict| view.wall().since(verdict.since) < START_TIMEOUT)
+    };
+    state.has_never_served() || names.iter().all(is_recent)
 }
 
 /// Returns the failing probe with the most promising reply, and the first among equals.

@@ -25,6 +25,7 @@ pub(super) fn of(problem: &Problem) -> String {
         Cause::Upstreams { .. } if !problem.down_routes.is_empty() => "route-down",
         Cause::Upstreams { .. } if problem.conditions.is_empty() => "upstream-unhealthy",
         Cause::Upstreams { .. } => "site-unhealthy",
+        Cause::Unstarted(_) => "upstream-unhealthy",
         Cause::NodeFault { why, .. }
             if NodeFaultSubject::of(why) == NodeFaultSubject::ExpiredCertificate =>
         {
