@@ -85,10 +85,11 @@ impl Environment {
 
     fn adapt(&self, file: &Path, cluster: &ClusterSpec) -> CommandOutput {
         let mut adapt = self.command(program());
-        adapt
-            .arg("adapt")
-            .arg(file)
-            .args(["--site", cluster.sites[0].name.as_str(), "--cluster"]);
+        adapt.args(["adapt", "--notes"]).arg(file).args([
+            "--site",
+            cluster.sites[0].name.as_str(),
+            "--cluster",
+        ]);
         adapt.arg(self.write("before.toml", &to_toml(cluster).unwrap()));
         run_command(adapt).assert_success()
     }

@@ -35,7 +35,7 @@ pub(crate) struct Service {
     /// The instance behind each host name in the file.
     upstreams: Vec<(&'static str, InstanceLayout)>,
     tls: Arc<ClientConfig>,
-    /// The warnings of `adapt`.
+    /// The warnings and notes of `adapt`.
     pub(crate) warnings: String,
     folder: tempfile::TempDir,
 }
@@ -125,7 +125,7 @@ impl Service {
 
         let mut adapt = Command::new(program());
         adapt
-            .arg("adapt")
+            .args(["adapt", "--notes"])
             .arg(example(file))
             .arg("--cluster")
             .arg(&before)

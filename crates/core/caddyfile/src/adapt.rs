@@ -40,7 +40,7 @@ use site::Sites;
 use std::collections::BTreeMap;
 use twinsite_model::spec::validate::ROUTES_MAX;
 use twinsite_model::spec::{
-    AcmeSpec, CertificateSpec, Cidr, HealthSpec, RouteSpec, Scheme, UpstreamSpec,
+    AcmeSpec, CertificateSpec, Cidr, HealthSpec, ProbeKind, RouteSpec, Scheme, UpstreamSpec,
 };
 
 /// Maximum number of site blocks. Equal sites can share a route, so it exceeds the limit on routes.
@@ -67,8 +67,10 @@ pub struct AdaptedConfig {
     pub idle_per_upstream_max: Option<u32>,
     /// Limit on the size of a head, if the Caddyfile sets one.
     pub head_bytes_max: Option<u32>,
-    /// Warnings about surprising behaviour, in source order.
+    /// The differences from Caddy that need a decision, in source order.
     pub traps: Vec<AdaptWarning>,
+    /// The other differences, in source order.
+    pub notes: Vec<AdaptWarning>,
 }
 
 /// Translates a document, or returns all errors that prevent the translation.
@@ -89,8 +91,12 @@ pub fn adapt(
         return Err(notes.into_parts().0);
     }
 
-    let mut backends = proxy::Backends::default();
+    let mut backends = proxy::Backends {
+        replacement: proxy::replacement::Replacement::new(adapt_options),
+        ..proxy::Backends::default()
+    };
     let sites = Sites::read(document, &options, &mut backends, &mut notes);
+    backends.health.drop_slow_interval(&mut notes);
     let mut health = backends.health.spec();
     let idle_per_upstream_max = backends.idle.map(|(idle, _)| idle);
     let upstreams = proxy::upstream::named(&backends.pool, adapt_options, &mut notes);
@@ -99,7 +105,7 @@ pub fn adapt(
     proxy::rooms::keep_together_on_whole_sites(&mut routes, adapt_options, &mut notes);
     proxy::rooms::keep_logins_with_rooms(&mut routes);
 
-    let socket_io = proxy::rooms::socket_io_upstreams(&routes);
+    let socket_io = proxy::rooms::socket_io_upstreams(&routes, adapt_options);
     if upstreams.iter().any(|upstream| upstream.probe.is_active()) {
         health.get_or_insert_default();
     }
@@ -114,6 +120,8 @@ pub fn adapt(
         })
     });
     let mut upstreams: Vec<_> = with_probes.collect();
+    let is_meeting = |it: &UpstreamSpec| it.health.probe == Some(ProbeKind::SocketIo);
+    notes.settle(upstreams.iter().all(is_meeting));
     if let Some(health) = &mut health {
         proxy::probe::hoist(&mut upstreams, health);
     }
@@ -138,6 +146,7 @@ pub fn adapt(
         idle_per_upstream_max,
         head_bytes_max: options.head_bytes_max,
         traps: Vec::new(),
+        notes: Vec::new(),
     };
     adapted.shorten_acme();
 
@@ -161,10 +170,15 @@ pub fn adapt(
         }
     }
 
-    let (errors, traps) = notes.into_parts();
-    if errors.is_empty() {
-        Ok(AdaptedConfig { traps, ..adapted })
-    } else {
-        Err(errors)
+    let (errors, differences) = notes.into_parts();
+    if !errors.is_empty() {
+        return Err(errors);
     }
+
+    let (traps, notes) = differences.into_iter().partition(|it| it.needs_decision);
+    Ok(AdaptedConfig {
+        traps,
+        notes,
+        ..adapted
+    })
 }

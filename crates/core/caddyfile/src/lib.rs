@@ -14,7 +14,7 @@ mod parse;
 mod text;
 
 pub use adapt::{AdaptError, AdaptWarning, AdaptedConfig, adapt};
-pub use adapt_options::AdaptOptions;
+pub use adapt_options::{AdaptOptions, Service};
 pub use document::{Directive, Document, Site, Word};
 pub use environment::SourceEnvironment;
 pub use error::{CaddyfileError, SyntaxErrorKind};

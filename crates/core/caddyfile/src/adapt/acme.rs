@@ -85,14 +85,14 @@ impl IssuerSettings {
                 let what = format!(
                     "`{name}` has no meaning here: twinsite waits a fixed time for a DNS record"
                 );
-                notes.warn(
+                notes.note(
                     &one.name.place,
                     what,
                     "remove it; `dns_delay` under [acme] sets that time",
                 );
             }
             "test_dir" | "timeout" | "preferred_chains" | "reuse_private_keys" => {
-                notes.warn(
+                notes.note(
                     &one.name.place,
                     format!("`{name}` has no meaning here"),
                     "remove it",
@@ -381,7 +381,7 @@ impl Orders {
             }
         );
 
-        notes.warn(
+        notes.note(
             &place,
             what,
             "read them, and serve the ports 80 and 443 at the [[floating_ip]] (`--cluster` adds \

@@ -1,4 +1,6 @@
-//! Errors and warnings collected during the translation.
+//! Errors, warnings and notes collected during the translation.
+//!
+//! A *warning* needs a decision of the operator. A *note* names a difference that needs none.
 
 use crate::location::SourceLocation;
 
@@ -13,7 +15,7 @@ pub struct AdaptError {
     pub remedy: String,
 }
 
-/// A warning about a supported setting with surprising behaviour.
+/// A warning or a note about a supported setting that behaves differently from Caddy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdaptWarning {
     pub place: SourceLocation,
@@ -21,11 +23,18 @@ pub struct AdaptWarning {
     pub what: String,
     /// Suggested fix.
     pub remedy: String,
+    /// Whether the operator must decide something. Otherwise this is a note.
+    pub needs_decision: bool,
 }
 
 impl std::fmt::Display for AdaptWarning {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: warning: {}; {}", self.place, self.what, self.remedy)
+        let kind = if self.needs_decision {
+            "warning"
+        } else {
+            "note"
+        };
+        write!(f, "{}: {kind}: {}; {}", self.place, self.what, self.remedy)
     }
 }
 
@@ -35,6 +44,8 @@ impl std::fmt::Display for AdaptWarning {
 pub(super) struct Diagnostics {
     pub(super) errors: Vec<AdaptError>,
     traps: Vec<AdaptWarning>,
+    /// Warnings that become notes if all upstreams turn out to be the meeting service.
+    of_other_services: Vec<AdaptWarning>,
     /// The text of each error and warning.
     seen: std::collections::BTreeSet<String>,
 }
@@ -58,17 +69,50 @@ impl Diagnostics {
         None
     }
 
+    /// Records a difference about which the operator must decide.
     pub(super) fn warn(
         &mut self,
         place: &SourceLocation,
         what: impl Into<String>,
         remedy: impl Into<String>,
     ) {
-        let trap = AdaptWarning {
-            place: place.clone(),
-            what: what.into(),
-            remedy: remedy.into(),
-        };
+        self.add(warning(place, what, remedy));
+    }
+
+    /// Records a difference that needs no decision.
+    pub(super) fn note(
+        &mut self,
+        place: &SourceLocation,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+    ) {
+        self.add(AdaptWarning {
+            needs_decision: false,
+            ..warning(place, what, remedy)
+        });
+    }
+
+    /// Records a difference that is known to be harmless for the meeting service, and for no other.
+    pub(super) fn warn_unless_meeting(
+        &mut self,
+        place: &SourceLocation,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+    ) {
+        self.of_other_services.push(warning(place, what, remedy));
+    }
+
+    /// Decides on the differences of [`Self::warn_unless_meeting`], once the upstreams are known.
+    pub(super) fn settle(&mut self, is_only_meeting: bool) {
+        for difference in std::mem::take(&mut self.of_other_services) {
+            self.add(AdaptWarning {
+                needs_decision: !is_only_meeting,
+                ..difference
+            });
+        }
+    }
+
+    fn add(&mut self, trap: AdaptWarning) {
         if self.seen.insert(trap.to_string()) {
             self.traps.push(trap);
         }
@@ -80,8 +124,10 @@ impl Diagnostics {
             self.error::<()>(&error.place, &error.what, &error.remedy);
         }
         for trap in &other.traps {
-            self.warn(&trap.place, &trap.what, &trap.remedy);
+            self.add(trap.clone());
         }
+        self.of_other_services
+            .extend_from_slice(&other.of_other_services);
     }
 
     /// Returns errors and warnings, sorted by file and position.
@@ -104,6 +150,19 @@ impl Diagnostics {
         self.errors.sort_by_key(|error| rank(&error.place));
         self.traps.sort_by_key(|trap| rank(&trap.place));
         (self.errors, self.traps)
+    }
+}
+
+fn warning(
+    place: &SourceLocation,
+    what: impl Into<String>,
+    remedy: impl Into<String>,
+) -> AdaptWarning {
+    AdaptWarning {
+        place: place.clone(),
+        what: what.into(),
+        remedy: remedy.into(),
+        needs_decision: true,
     }
 }
 

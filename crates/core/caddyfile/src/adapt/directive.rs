@@ -146,7 +146,7 @@ fn item<'d>(
         "abort" => {
             let what =
                 "`abort` becomes an empty 403; Caddy closes the connection without a response";
-            notes.warn(place, what, "write `respond 403`, with the same matcher");
+            notes.note(place, what, "write `respond 403`, with the same matcher");
             Answer(Handler::Respond(RespondSpec {
                 status: 403,
                 body: Template::default(),

@@ -70,7 +70,7 @@ impl Options {
             | "storage_check"
             | "metrics" => {
                 let what = format!("`{name}` has no meaning here");
-                notes.warn(
+                notes.note(
                     place,
                     what,
                     "remove it; a node's own settings are in its node.toml",
@@ -163,7 +163,7 @@ impl Options {
             "protocols" => {
                 let versions = line::some(one, "protocols h1 h2", notes)?;
                 if let Some(h3) = versions.iter().find(|version| version.text == "h3") {
-                    notes.warn(
+                    notes.note(
                         &h3.place,
                         "twinsite supports no HTTP/3; clients use HTTP/2",
                         "remove `h3`",
@@ -174,7 +174,7 @@ impl Options {
                     .iter()
                     .all(|version| !version.text.starts_with("h2"))
                 {
-                    notes.warn(place, "twinsite always offers HTTP/2 too", "add `h2`");
+                    notes.note(place, "twinsite always offers HTTP/2 too", "add `h2`");
                 }
 
                 let known =
@@ -203,7 +203,7 @@ impl Options {
             "metrics" | "name" | "log_credentials" | "trace" | "enable_full_duplex"
             | "keepalive_interval" | "keepalive_idle" | "keepalive_count" | "0rtt" => {
                 let what = format!("`{}` has no meaning here", one.name.text);
-                notes.warn(place, what, "remove it");
+                notes.note(place, what, "remove it");
             }
             "timeouts" => {
                 let remedy = "remove it; `head_timeout` and `keep_alive_timeout` under [proxy] \

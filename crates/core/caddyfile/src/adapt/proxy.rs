@@ -3,6 +3,7 @@
 mod balancing;
 pub(crate) mod health;
 pub(crate) mod probe;
+pub(crate) mod replacement;
 pub(crate) mod rooms;
 mod transport;
 pub(crate) mod upstream;
@@ -15,6 +16,7 @@ use crate::location::SourceLocation;
 use balancing::Policy;
 use health::{Health, ParsedHealth};
 use probe::Probe;
+use replacement::Replacement;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use transport::Transport;
@@ -28,6 +30,7 @@ pub(super) struct Backends {
     pub(super) health: Health,
     /// The idle connection limit and its source location.
     pub(super) idle: Option<(u32, SourceLocation)>,
+    pub(super) replacement: Replacement,
 }
 
 /// The settings of one `reverse_proxy`.
@@ -108,7 +111,7 @@ pub(super) fn read(
     if !health.counts_failures() && (!eject_status.is_empty() || eject_latency.is_some()) {
         let what = "without `fail_duration` Caddy ignores `unhealthy_status` and \
              `unhealthy_latency`, so they were omitted";
-        notes.warn(place, what, "write `fail_duration 30s`");
+        notes.note(place, what, "write `fail_duration 30s`");
         eject_status = Vec::new();
         eject_latency = None;
     }
@@ -145,7 +148,10 @@ pub(super) fn read(
                 "write `reverse_proxy HOST:PORT ...`",
             );
         }
-        (None, Some(_)) => upstreams(&to, &transport, backends, notes)?,
+        (None, Some(_)) => {
+            let to = backends.replacement.apply(&to, notes)?;
+            upstreams(&to.iter().collect::<Vec<_>>(), &transport, backends, notes)?
+        }
         (Some(dynamic), None) => {
             let indices = upstreams(
                 &[&upstream::dynamic(dynamic, notes)?],
@@ -175,8 +181,14 @@ pub(super) fn read(
         weigh(weights, &upstreams, &mut backends.pool, notes);
     }
 
-    // Caddy's default policy is `random`.
-    let (policy, policy_line) = policy.unwrap_or((Policy::Plain(Balance::RoundRobin), directive));
+    // Caddy's default policy is `random`. But the clients of a single upstream have never changed
+    // servers, and its replacements may keep their state.
+    let default = if to.len() == 1 && backends.replacement.has_split_one_upstream() {
+        Balance::IpHash
+    } else {
+        Balance::RoundRobin
+    };
+    let (policy, policy_line) = policy.unwrap_or((Policy::Plain(default), directive));
     Some(Rule {
         has_several_instances: upstreams.len() > 1 || dynamic.is_some(),
         has_tls: upstreams.iter().any(|index| backends.pool.has_tls(*index)),
@@ -302,7 +314,7 @@ impl<'d> ProxyParser<'d> {
                 );
                 let remedy =
                     "remove it; `retry_percent` under [proxy] limits how many requests are retried";
-                notes.warn(place, what, remedy);
+                notes.note(place, what, remedy);
             }
             "header_up" | "header_down" => self.header(one, notes)?,
             "flush_interval" => {
@@ -311,7 +323,7 @@ impl<'d> ProxyParser<'d> {
                      forwarded immediately";
                 let remedy = "remove it; event streams and gRPC may be quiet, and other \
                      responses end after the route's `body_idle_timeout`";
-                notes.warn(place, what, remedy);
+                notes.note(place, what, remedy);
             }
             name @ ("request_buffers" | "response_buffers" | "buffer_requests"
             | "buffer_responses" | "max_buffer_size") => {
@@ -324,7 +336,7 @@ impl<'d> ProxyParser<'d> {
                     "remove it, and check that the upstream accepts a body in chunks",
                 );
             }
-            "verbose_logs" => notes.warn(place, "`verbose_logs` has no meaning here", "remove it"),
+            "verbose_logs" => notes.note(place, "`verbose_logs` has no meaning here", "remove it"),
             "stream_timeout" => {
                 line::one(one, "stream_timeout DURATION", notes)?;
                 let what = "`stream_timeout`: twinsite never closes an active WebSocket, \
@@ -339,7 +351,7 @@ impl<'d> ProxyParser<'d> {
                 line::one(one, "stream_close_delay DURATION", notes)?;
                 let what = "`stream_close_delay` has no meaning here: a new specification \
                      closes only WebSockets to removed upstreams";
-                notes.warn(place, what, "remove it");
+                notes.note(place, what, "remove it");
             }
             "transport" if self.transport.is_none() => {
                 self.transport = Some(Transport::read(one, notes));

@@ -294,7 +294,7 @@ impl RouteBuilder<'_> {
                 "without `health_uri` Caddy keeps sending requests to dead upstreams; twinsite \
                  always probes all upstreams"
             };
-            notes.warn(
+            notes.note(
                 self.place,
                 what,
                 "write `health_uri`, or check that [health] in cluster.toml suits these \

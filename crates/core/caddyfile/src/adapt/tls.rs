@@ -149,7 +149,7 @@ fn handshake_option(one: &Directive, notes: &mut Diagnostics) -> Option<()> {
                 "`{name}` has no meaning here: twinsite offers h2 and http/1.1, and only AEAD \
                  ciphers with forward secrecy"
             );
-            notes.warn(place, what, "remove it");
+            notes.note(place, what, "remove it");
             return Some(());
         }
         "on_demand" => {

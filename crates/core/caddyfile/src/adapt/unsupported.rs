@@ -35,11 +35,11 @@ pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Optio
         "log_skip" | "skip_log" | "log_name" | "log_append" => {
             let remedy = "remove it; `access_log` in the node.toml of each node writes a line \
                  for each request";
-            notes.warn(place, format!("`{name}` has no meaning here"), remedy);
+            notes.note(place, format!("`{name}` has no meaning here"), remedy);
             return None;
         }
         "tracing" | "push" => {
-            notes.warn(
+            notes.note(
                 place,
                 format!("`{name}` was omitted, which changes no response"),
                 "remove it",

@@ -332,7 +332,7 @@ impl<'a> Walker<'a, '_> {
     fn unhandled(&mut self, site: &'a Site<'a>, way: Branch<'a>, done: &mut Vec<Condition>) {
         let what = "requests that no directive of this site handles get an empty 200 response from \
              Caddy, and from twinsite too";
-        self.notes.warn(
+        self.notes.note(
             site.place,
             what,
             "write `respond 404`, or the intended response, at the end of the site",

@@ -14,8 +14,11 @@ pub(crate) fn update_text(text: &str, wanted: &ClusterSpec) -> Option<String> {
     }
 
     // Normalise both, so that an omitted default does not count as a difference.
-    let [before, after] =
-        [&known, wanted].map(|spec| spec::to_toml(spec).ok()?.parse::<DocumentMut>().ok());
+    let [before, after] = [&known, wanted].map(|spec| {
+        let mut document = spec::to_toml(spec).ok()?.parse().ok()?;
+        super::concise::shorten(&mut document);
+        Some(document)
+    });
     let mut document: DocumentMut = text.parse().ok()?;
     update_table(
         document.as_table_mut(),

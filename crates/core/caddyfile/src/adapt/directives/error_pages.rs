@@ -251,7 +251,7 @@ impl Draft {
                     self.page.headers.insert(name, fixed(&value, place, notes)?);
                 }
             }
-            ("encode", _) => notes.warn(
+            ("encode", _) => notes.note(
                 place,
                 "the site's own `encode` applies to error pages",
                 "remove it",

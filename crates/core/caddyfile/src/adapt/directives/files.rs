@@ -58,6 +58,12 @@ impl FileServer {
             );
         }
 
+        notes.note(
+            &directive.name.place,
+            "twinsite hides names that begin with a dot, except `/.well-known`; Caddy serves them",
+            "keep this, unless the site publishes such a file",
+        );
+
         (notes.errors.len() == errors).then_some(server)
     }
 

@@ -218,7 +218,7 @@ impl HeaderChanges {
                 "`{}` is not needed, because twinsite forwards upgrades by itself; it was omitted",
                 shown(name)
             );
-            notes.warn(&field.place, what, "remove the line");
+            notes.note(&field.place, what, "remove the line");
             return None;
         }
 
@@ -282,7 +282,7 @@ impl HeaderChanges {
             let remedy = "remove it, or write `header_up` in `reverse_proxy` if it was meant \
                  for the upstream; twinsite sends X-Forwarded-For, -Proto, -Host, -Port and \
                  X-Real-IP to upstreams automatically";
-            notes.warn(&field.place, what, remedy);
+            notes.note(&field.place, what, remedy);
             return None;
         }
 

@@ -84,7 +84,7 @@ pub(crate) fn respond(
         match one.name.text.as_str() {
             "body" => body = Some(line::one(one, "body TEXT", notes)?),
             "close" => {
-                notes.warn(
+                notes.note(
                     &one.name.place,
                     "`close` was omitted, so the connection stays open",
                     "remove it",

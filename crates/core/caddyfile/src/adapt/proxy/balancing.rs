@@ -87,11 +87,11 @@ fn plain(name: &Word, options: &[Word], notes: &mut Diagnostics) -> Option<Balan
         "first" => Balance::First,
         "random_choose" => {
             let what = "`random_choose`: twinsite compares the load of all upstreams";
-            notes.warn(&name.place, what, "write `least_conn`");
+            notes.note(&name.place, what, "write `least_conn`");
             return Some(Balance::LeastConn);
         }
         "random" => {
-            notes.warn(
+            notes.note(
                 &name.place,
                 "`random`: twinsite uses one upstream after the other",
                 "write `round_robin`",
@@ -119,7 +119,7 @@ fn plain(name: &Word, options: &[Word], notes: &mut Diagnostics) -> Option<Balan
 fn cookie(name: &Word, block: &[Directive], notes: &mut Diagnostics) -> Option<Policy> {
     let what = "twinsite sets its own cookie, `twinsite-upstream`, which needs no secret and lasts \
          until the browser closes";
-    notes.warn(
+    notes.note(
         &name.place,
         what,
         "expect each client to be balanced once more, at the switch",

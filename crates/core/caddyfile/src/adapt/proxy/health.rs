@@ -8,7 +8,7 @@ use crate::location::SourceLocation;
 use std::time::Duration;
 use twinsite_model::spec::{HealthSpec, HumanDuration};
 
-/// A longer time to detect a dead upstream causes a warning.
+/// The longest time to detect a dead upstream that a Caddyfile may ask for.
 const SLOW: Duration = Duration::from_secs(10);
 
 /// The health settings of one `reverse_proxy`, each with its source location.
@@ -36,7 +36,7 @@ impl ParsedHealth {
                 "Caddy waits 5s for the health page, and twinsite {}",
                 ours.timeout
             );
-            notes.warn(
+            notes.warn_unless_meeting(
                 place,
                 what,
                 "keep this if the page is fast, or write `health_timeout`",
@@ -48,7 +48,7 @@ impl ParsedHealth {
                 "Caddy probes every 30s, and each node of twinsite every {}",
                 ours.interval
             );
-            notes.warn(
+            notes.warn_unless_meeting(
                 place,
                 what,
                 "keep this if the page is cheap, or write `health_interval`",
@@ -121,12 +121,12 @@ impl Health {
         if let (Some((_, place)), None) = (&parsed.eject_after, &parsed.eject_for) {
             let what = "without `fail_duration` Caddy counts no failures; twinsite counts them, \
                  and ejects an upstream for 5s";
-            notes.warn(place, what, "write `fail_duration`, or remove `max_fails`");
+            notes.note(place, what, "write `fail_duration`, or remove `max_fails`");
         }
 
         if let (Some((2.., place)), Some(_)) = (&parsed.eject_after, &parsed.eject_for) {
             let what = "twinsite counts failures in a row; Caddy counts all within `fail_duration`";
-            notes.warn(
+            notes.warn_unless_meeting(
                 place,
                 what,
                 "write a lower `max_fails` if occasional failures should eject an upstream",
@@ -135,7 +135,6 @@ impl Health {
 
         let Some(first) = &mut self.first else {
             self.first = Some(parsed);
-            self.warn_of_slowness(notes);
             return;
         };
 
@@ -145,32 +144,31 @@ impl Health {
         keep(&mut first.fall, parsed.fall, notes);
         keep(&mut first.eject_after, parsed.eject_after, notes);
         keep(&mut first.eject_for, parsed.eject_for, notes);
-        self.warn_of_slowness(notes);
     }
 
-    fn warn_of_slowness(&self, notes: &mut Diagnostics) {
-        let interval = self
-            .first
-            .as_ref()
-            .and_then(|parsed| parsed.interval.as_ref());
-        let (Some((_, place)), Some(spec)) = (interval, self.spec()) else {
+    /// Drops an interval with which a failover would come too late. With Caddy on one server, no
+    /// failover depended on the probes.
+    pub(crate) fn drop_slow_interval(&mut self, notes: &mut Diagnostics) {
+        let Some(spec) = self.spec() else { return };
+        let found = spec.interval.0 * spec.fall;
+        let default = HealthSpec::default().interval;
+        if found <= SLOW || spec.interval.0 <= default.0 {
+            return;
+        }
+
+        let Some((interval, place)) = self.first.as_mut().and_then(|it| it.interval.as_mut())
+        else {
             return;
         };
-
-        let found = spec.interval.0 * spec.fall;
-        if found > SLOW {
-            let what = format!(
-                "a dead upstream is found only after {} (`fall` = {} probes, one every {})",
-                HumanDuration(found),
-                spec.fall,
-                spec.interval
-            );
-            notes.warn(
-                place,
-                what,
-                "write a shorter `health_interval`; twinsite's default is 1s",
-            );
-        }
+        *interval = default.0;
+        let what = format!(
+            "with a probe every {}, a dead upstream would be found only after {}, so each node \
+             probes every {default}",
+            spec.interval,
+            HumanDuration(found)
+        );
+        let remedy = "keep this if the page is cheap, or set `interval` under [health]";
+        notes.warn_unless_meeting(place, what, remedy);
     }
 
     /// Converts the settings to a `HealthSpec`. Unset values keep twinsite's defaults.

@@ -74,7 +74,7 @@ impl Probe {
                  instances fail together with Redis; these upstreams now use `probe = \
                  \"socket.io\"`"
             );
-            notes.warn(
+            notes.note(
                 place,
                 what,
                 "keep this, or write `probe = \"http\"` if your page needs no session",

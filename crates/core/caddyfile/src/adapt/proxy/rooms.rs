@@ -4,7 +4,8 @@ use super::Rule;
 use super::balancing::{Policy, ROOM};
 use crate::adapt::diagnostics::Diagnostics;
 use crate::adapt::route::Route;
-use crate::adapt_options::AdaptOptions;
+use crate::adapt_options::{AdaptOptions, Service};
+use crate::location::SourceLocation;
 use std::collections::BTreeSet;
 use twinsite_model::UpstreamName;
 use twinsite_model::spec::{Balance, MatchSpec, RouteSpec, Sticky};
@@ -46,8 +47,9 @@ pub(crate) fn keep_together(
                  together, and `sticky = \"websocket\"` for their logins",
                 spec.name
             );
-            notes.warn(place, what, KEEP_OR_UNDO);
+            notes.note(place, what, KEEP_OR_UNDO);
         }
+        _ if adapt_options.is_edumeet() => give_rooms(spec, place, notes),
         _ => {
             let what = format!(
                 "`{}` is Socket.IO, and its polls and rooms are spread over all instances",
@@ -60,6 +62,22 @@ pub(crate) fn keep_together(
     }
 }
 
+/// Keeps the rooms of edumeet together, whatever policy the Caddyfile has. That file may be for a
+/// single instance, which needs none.
+fn give_rooms(spec: &mut RouteSpec, place: &SourceLocation, notes: &mut Diagnostics) {
+    spec.balance = Balance::IpHash;
+    spec.hash_key = None;
+    spec.room_query = Some(ROOM.to_owned());
+    spec.sticky = Some(Sticky::Websocket);
+
+    let what = format!(
+        "all people of a room must reach one instance, so route `{}` got `room_query = \
+         \"{ROOM}\"` and `sticky = \"websocket\"`",
+        spec.name
+    );
+    notes.note(place, what, "keep this");
+}
+
 /// Does the same for routes that take Socket.IO among other paths, unless their site has a route
 /// for it.
 pub(crate) fn keep_together_on_whole_sites(
@@ -67,6 +85,14 @@ pub(crate) fn keep_together_on_whole_sites(
     adapt_options: &AdaptOptions,
     notes: &mut Diagnostics,
 ) {
+    if adapt_options.service == Service::Web {
+        return;
+    }
+
+    let pools = routes.iter().map(|route| &route.spec.upstreams);
+    let pools: BTreeSet<_> = pools.filter(|pool| !pool.is_empty()).collect();
+    let has_one_service = pools.len() == 1;
+
     for index in 0..routes.len() {
         let (before, after) = routes.split_at_mut(index);
         let Some(Route {
@@ -85,25 +111,34 @@ pub(crate) fn keep_together_on_whole_sites(
         let is_served = before
             .iter()
             .any(|other| is_of_site(&other.spec) && is_socket_io(&other.spec));
-        if is_served
-            || is_socket_io(spec)
-            || !covers_socket_io(spec)
-            || spec.has_rooms()
-            || spec.balance == Balance::First
-        {
+        if is_served || is_socket_io(spec) || !covers_socket_io(spec) || spec.has_rooms() {
+            continue;
+        }
+
+        // Another site of the Caddyfile may be another service, which has its own upstreams.
+        let is_instance = |name: &UpstreamName| {
+            let mut known = adapt_options.known_upstreams.iter();
+            known.any(|it| it.name == *name && adapt_options.replacements.contains(&it.address))
+        };
+        let may_be_edumeet = has_one_service || spec.upstreams.iter().any(is_instance);
+        if adapt_options.is_edumeet() && may_be_edumeet && !adapt_options.keep_ip_hash {
+            give_rooms(spec, place, notes);
+            continue;
+        }
+        if spec.balance == Balance::First {
             continue;
         }
 
         let is_by_address =
             spec.balance == Balance::IpHash && spec.hash_key.is_none() && spec.sticky.is_none();
-        if is_by_address && !adapt_options.keep_ip_hash {
+        if is_by_address && !adapt_options.keep_ip_hash && !adapt_options.is_edumeet() {
             spec.room_query = Some(ROOM.to_owned());
             spec.sticky = Some(Sticky::Websocket);
             let what = format!(
                 "{SPLITS_ROOMS}; this route takes `{SOCKET_IO}` too, so it got `room_query = \
                  \"{ROOM}\"` and `sticky = \"websocket\"`"
             );
-            notes.warn(place, what, KEEP_OR_UNDO);
+            notes.warn_unless_meeting(place, what, KEEP_OR_UNDO);
         } else {
             let what = format!(
                 "this route takes `{SOCKET_IO}` too, and spreads the people of one room over \
@@ -161,7 +196,7 @@ pub(crate) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Diagn
                  their room's WebSockets",
                 polls.name
             );
-            notes.warn(&websockets.place, what, "keep this, or match only by path");
+            notes.note(&websockets.place, what, "keep this, or match only by path");
         }
     }
 }
@@ -191,10 +226,15 @@ pub(crate) fn keep_logins_with_rooms(routes: &mut [Route]) {
     }
 }
 
-pub(crate) fn socket_io_upstreams(routes: &[Route]) -> BTreeSet<&UpstreamName> {
+/// Returns the upstreams that are known to speak Socket.IO.
+pub(crate) fn socket_io_upstreams<'r>(
+    routes: &'r [Route],
+    adapt_options: &AdaptOptions,
+) -> BTreeSet<&'r UpstreamName> {
+    let has_meetings = |spec: &RouteSpec| adapt_options.is_edumeet() && spec.has_rooms();
     routes
         .iter()
-        .filter(|route| is_socket_io(&route.spec))
+        .filter(|route| is_socket_io(&route.spec) || has_meetings(&route.spec))
         .flat_map(|route| &route.spec.upstreams)
         .collect()
 }

@@ -95,7 +95,7 @@ impl Transport {
                 limits.join(", on ")
             );
             let remedy = "keep these timeouts, or write `read_timeout 1h` in `transport http`";
-            notes.warn(place, what, remedy);
+            notes.warn_unless_meeting(place, what, remedy);
         }
     }
 
@@ -155,7 +155,7 @@ impl Transport {
                 duration::of_line(one, Duration::ZERO..=WEEK, notes)?;
                 let what =
                     "`write_timeout` was omitted: a route has one idle timeout for both directions";
-                notes.warn(place, what, "remove it; `read_timeout` sets that timeout");
+                notes.note(place, what, "remove it; `read_timeout` sets that timeout");
             }
             "keepalive" if one.arguments.first().is_some_and(|word| word.text == "off") => {
                 self.idle = Some((0, place.clone()));
@@ -186,7 +186,7 @@ impl Transport {
             | "max_response_header"
             | "tls_curves"
             | "tls_timeout") => {
-                notes.warn(place, format!("`{name}` has no meaning here"), "remove it");
+                notes.note(place, format!("`{name}` has no meaning here"), "remove it");
             }
             "keepalive" | "keepalive_interval" => {
                 duration::of_line(one, Duration::ZERO..=WEEK, notes)?;
@@ -194,7 +194,7 @@ impl Transport {
                     "`{}` has no meaning here: twinsite closes idle connections automatically",
                     one.name.text
                 );
-                notes.warn(place, what, "remove it");
+                notes.note(place, what, "remove it");
             }
             "keepalive_idle_conns" | "keepalive_idle_conns_per_host" => {
                 self.idle_connections(one, notes)?;

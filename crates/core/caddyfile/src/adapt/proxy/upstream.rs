@@ -19,7 +19,9 @@ use twinsite_model::{SiteName, UpstreamName};
 /// Maximum number of ports in a range.
 const RANGE_MAX: u16 = 1_000;
 /// Ports that usually serve TLS.
-const PORTS_OF_TLS: [u16; 3] = [443, 3_443, 8_443];
+const PORTS_OF_TLS: [u16; 3] = [443, MEETING_PORT, 8_443];
+/// The usual port of the meeting service.
+const MEETING_PORT: u16 = 3_443;
 
 /// The protocol for an upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +39,20 @@ pub(crate) struct Address {
     host: String,
     /// `None` for a Unix socket, whose path is in `host`.
     port: Option<u16>,
+}
+
+impl Address {
+    /// Returns the address as the specification writes it.
+    pub(crate) fn text(&self) -> String {
+        address_text(&self.host, self.port)
+    }
+}
+
+fn address_text(host: &str, port: Option<u16>) -> String {
+    match port {
+        Some(port) => format!("{host}:{port}"),
+        None => format!("unix:{host}"),
+    }
 }
 
 /// Parses a backend address. A port range gives several addresses.
@@ -208,10 +224,19 @@ pub(crate) struct Backend {
 
 impl Backend {
     fn address(&self) -> String {
-        self.port.map_or_else(
-            || format!("unix:{}", self.host),
-            |port| format!("{}:{port}", self.host),
-        )
+        address_text(&self.host, self.port)
+    }
+
+    /// Returns its host, if that is an IP address.
+    fn ip(&self) -> Option<IpAddr> {
+        self.host.trim_matches(['[', ']']).parse().ok()
+    }
+
+    /// Returns the cluster's upstream at the same address.
+    fn known<'o>(&self, adapt_options: &'o AdaptOptions) -> Option<&'o UpstreamSpec> {
+        let address = self.address();
+        let mut known = adapt_options.known_upstreams.iter();
+        known.find(|upstream| upstream.address == address && !upstream.is_tcp())
     }
 
     /// Adds the connection settings of one `reverse_proxy`. The lowest limits apply to all routes.
@@ -400,7 +425,8 @@ pub(crate) fn named(
     let mut names = Names::default();
     let mut upstreams = Vec::new();
 
-    let mut warned_ports = BTreeSet::new();
+    // The generated configuration lets edumeet speak the protocol of its upstream.
+    let mut warned_ports = BTreeSet::from_iter(adapt_options.is_edumeet().then_some(MEETING_PORT));
     for backend in &pool.list {
         let key = |port, needs_http2| (backend.host.clone(), port, needs_http2);
         let is_alone = pool
@@ -411,10 +437,10 @@ pub(crate) fn named(
         let has_twin = pool
             .indices
             .contains_key(&key(backend.port, !backend.needs_http2));
-        let mut like = if is_alone {
-            backend.host.clone()
-        } else {
-            backend.address()
+        let mut like = match backend.known(adapt_options) {
+            Some(known) => known.name.to_string(),
+            None if is_alone => backend.host.clone(),
+            None => backend.address(),
         };
         if has_twin && backend.needs_http2 {
             like += "-h2c";
@@ -470,12 +496,14 @@ fn site(
     let site = adapt_options
         .upstream_sites
         .get(&address)
+        .or_else(|| Some(&backend.known(adapt_options)?.site))
+        .or_else(|| adapt_options.host_sites.get(&backend.ip()?))
         .or(like)
         .or(adapt_options.site.as_ref());
     if site.is_none() {
         let remedy = format!(
-            "use `--upstream-site {address}=SITE`, or `--site SITE` for all upstreams, or begin \
-             its host name with a site name from the `--cluster` file, as in `gra-1`"
+            "use `--upstream-site {address}=SITE`; `init` can also replace all upstreams with \
+             `--instance`, and `adapt` can put them all at one `--site`"
         );
         return notes.error(
             &backend.place,
@@ -499,14 +527,15 @@ fn warn(
     {
         let what = "with `h2c` Caddy uses only HTTP/2 and no HTTP/1.1, which WebSockets and Node's \
              servers need; twinsite always uses HTTP/1.1 for WebSockets";
-        let remedy = if protocol == UpstreamProtocol::H2c {
-            "this route has an upstream for `h2c`, and it gets `protocol = \"h2c\"`; remove \
-             `h2c` if it is a Node server"
+        if protocol == UpstreamProtocol::H2c {
+            let remedy = "this route has an upstream for `h2c`, and it gets `protocol = \"h2c\"`; \
+                 remove `h2c` if it is a Node server";
+            notes.warn(place, what, remedy);
         } else {
-            "another route to this upstream does not use `h2c`, so twinsite uses HTTP/1.1 for \
-             it; for gRPC, remove `1.1` from `versions`"
-        };
-        notes.warn(place, what, remedy);
+            let remedy = "another route to this upstream does not use `h2c`, so twinsite uses \
+                 HTTP/1.1 for it; for gRPC, remove `1.1` from `versions`";
+            notes.warn_unless_meeting(place, what, remedy);
+        }
     }
 
     let is_clear = protocol != UpstreamProtocol::Https;
@@ -522,7 +551,7 @@ fn warn(
 
     if is_clear && PORTS_OF_TLS.contains(&port) && warned_ports.insert(port) {
         let what = format!("port {port} is configured as cleartext, but usually serves TLS");
-        let remedy = if port == 3_443 {
+        let remedy = if port == MEETING_PORT {
             "write `https://` before it, unless multiparty-meeting has `httpOnly: true` in its \
              configuration"
         } else {
@@ -531,12 +560,7 @@ fn warn(
         notes.warn(&backend.place, what, remedy);
     }
 
-    let inner = backend.host.trim_start_matches('[').trim_end_matches(']');
-    if backend.host == "localhost"
-        || inner
-            .parse()
-            .is_ok_and(|address: IpAddr| address.is_loopback())
-    {
+    if backend.host == "localhost" || backend.ip().is_some_and(|ip| ip.is_loopback()) {
         let what = format!(
             "`{}` refers to a different machine on each node",
             backend.address()

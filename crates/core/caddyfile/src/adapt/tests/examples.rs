@@ -2,9 +2,9 @@
 
 use super::{adapt_options, document};
 use crate::adapt::{AdaptedConfig, adapt};
-use crate::adapt_options::AdaptOptions;
+use crate::adapt_options::{AdaptOptions, Service};
 use std::fmt::Write;
-use twinsite_model::spec::{from_toml, validate};
+use twinsite_model::spec::{Balance, UpstreamSpec, from_toml, validate};
 
 const MEETING: &str = include_str!("../../../../../../deploy/example/meeting.Caddyfile");
 const MEETING_HA: &str = include_str!("../../../../../../deploy/example/meeting-ha.Caddyfile");
@@ -34,9 +34,70 @@ fn two_sites() -> AdaptOptions {
 fn the_meeting_service() {
     let adapted = adapt(&document(MEETING), &adapt_options()).unwrap();
     assert_eq!(toml(&adapted), include_str!("meeting.toml"));
-    let mut places: Vec<_> = adapted.traps.iter().map(|trap| trap.place.line).collect();
+    let mut places: Vec<_> = adapted.notes.iter().map(|note| note.place.line).collect();
     places.dedup();
     assert_eq!(places, [1, 7, 8, 9, 14, 15, 16, 22, 23, 28, 30, 37, 41, 46]);
+
+    // Only the operator knows whether the server speaks TLS.
+    let [warning] = &adapted.traps[..] else {
+        panic!("{:#?}", adapted.traps);
+    };
+    assert!(warning.what.contains("port 3443"), "{warning}");
+}
+
+/// Returns the options of `init` with one instance at each site.
+fn with_instances(service: Service) -> AdaptOptions {
+    let instance = |site: &str, address: &str| {
+        let name = format!("{site}-meet-1").parse().unwrap();
+        UpstreamSpec::new(name, site.parse().unwrap(), address.to_owned())
+    };
+    let instances = vec![
+        instance("gra", "10.1.0.1:3443"),
+        instance("sbg", "10.2.0.1:3443"),
+    ];
+    AdaptOptions {
+        replacements: instances.iter().map(|it| it.address.clone()).collect(),
+        known_upstreams: instances,
+        service,
+        ..two_sites()
+    }
+}
+
+#[test]
+fn instances_replace_the_upstreams_and_keep_rooms_together() {
+    let options = with_instances(Service::Edumeet);
+    for text in [MEETING, MEETING_HA, "a.org\nreverse_proxy localhost:3443"] {
+        let adapted = adapt(&document(text), &options).unwrap();
+        assert_eq!(adapted.upstreams.len(), 2);
+        assert_eq!(adapted.traps, []);
+
+        let route = adapted.routes.iter().find(|it| it.has_rooms()).unwrap();
+        let names: Vec<_> = route.upstreams.iter().map(|it| it.as_str()).collect();
+        assert_eq!(names, ["gra-meet-1", "sbg-meet-1"]);
+    }
+}
+
+#[test]
+fn instances_replace_only_one_service() {
+    let text = document("a.org {\nreverse_proxy meet:1\n}\nb.org {\nreverse_proxy wiki:1\n}");
+    let mut options = with_instances(Service::Edumeet);
+    let errors = adapt(&text, &options).unwrap_err();
+    assert!(errors[0].what.contains("only one service"), "{errors:?}");
+
+    let wiki = ("wiki:1".to_owned(), "gra".parse().unwrap());
+    options.upstream_sites.extend([wiki]);
+    let routes = adapt(&text, &options).unwrap().routes;
+    let of = |host: &str| routes.iter().find(|it| it.hosts == [host]).unwrap();
+    assert!(of("a.org").has_rooms() && !of("b.org").has_rooms());
+    assert_eq!(of("b.org").upstreams[0].as_str(), "wiki");
+}
+
+#[test]
+fn the_clients_of_a_single_web_server_are_not_spread_over_its_replacements() {
+    let text = document("a.org\nreverse_proxy localhost:3000");
+    let adapted = adapt(&text, &with_instances(Service::Web)).unwrap();
+    let route = &adapted.routes[0];
+    assert_eq!((route.balance, route.has_rooms()), (Balance::IpHash, false));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Lines that resemble a key of twinsite, and mean something else in Caddy 2.11.
 
-use super::warnings::{assert_no_warning, assert_warning};
+use super::warnings::{assert_no_warning, assert_note, assert_warning};
 use super::{adapted, assert_error, routes, site};
 
 fn proxy(lines: &str) -> String {
@@ -43,7 +43,7 @@ fn a_read_timeout_limits_a_long_poll_too_and_a_write_timeout_no_silence() {
     );
     assert_eq!(timeouts("read_timeout 0"), "1h 1h 7days");
     assert_eq!(timeouts("write_timeout 5s"), "1m 1m 10m");
-    assert_warning(&transport("write_timeout 5s"), "4:1", "was omitted");
+    assert_note(&transport("write_timeout 5s"), "4:1", "was omitted");
 }
 
 #[test]
@@ -182,11 +182,18 @@ fn an_http_site_behind_a_proxy_gets_requests_that_began_as_https() {
 }
 
 #[test]
-fn a_line_with_a_harmless_equivalent_loads_with_a_warning() {
+fn a_line_with_a_harmless_equivalent_loads_with_a_note_or_a_warning() {
     for (text, place, words) in [
         (site("abort /a\nrespond 200"), "2:1", "an empty 403"),
         (site("push\nrespond 200"), "2:1", "was omitted"),
         (site("respond 403 {\nclose\n}"), "3:1", "stays open"),
+        (proxy("lb_policy random_choose 2"), "3:11", "least_conn"),
+        (transport("max_response_header 1MB"), "4:1", "no meaning"),
+    ] {
+        assert_note(&text, place, words);
+    }
+
+    for (text, place, words) in [
         (site("header Server\nrespond 200"), "2:8", "empty value"),
         (
             site("@a header X-Key Secret\nrespond @a 200"),
@@ -199,8 +206,6 @@ fn a_line_with_a_harmless_equivalent_loads_with_a_warning() {
             "only the last value",
         ),
         (proxy("request_buffers 4KB"), "3:1", "in chunks"),
-        (proxy("lb_policy random_choose 2"), "3:11", "least_conn"),
-        (transport("max_response_header 1MB"), "4:1", "no meaning"),
     ] {
         assert_warning(&text, place, words);
     }

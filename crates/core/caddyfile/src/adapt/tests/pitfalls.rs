@@ -131,7 +131,7 @@ fn each_service_gets_its_own_probe_path_and_host() {
         probes.collect::<Vec<_>>(),
         [(Some("/ping"), None), (Some("/up"), Some("app.org"))]
     );
-    assert!(warnings(&site("reverse_proxy a:1")).contains("`/health`"));
+    super::warnings::assert_note(&site("reverse_proxy a:1"), "2:1", "`/health`");
 }
 
 #[test]

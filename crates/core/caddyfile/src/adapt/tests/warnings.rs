@@ -1,33 +1,39 @@
-//! One test for each warning.
+//! One test for each warning and each note.
 
 use super::{adapt_options, adapted, document, site};
-use crate::adapt::adapt;
+use crate::adapt::{AdaptWarning, adapt};
 use crate::adapt_options::AdaptOptions;
 use twinsite_model::spec::{Balance, UpstreamProtocol};
 
 /// Expects a warning at `line:column` that contains these words.
 #[track_caller]
 pub(super) fn assert_warning(text: &str, place: &str, words: &str) {
-    let traps: Vec<_> = adapted(text)
-        .traps
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    let begin = format!("Caddyfile:{place}: warning: ");
-    let is_reported = traps
-        .iter()
-        .any(|trap| trap.starts_with(&begin) && trap.contains(words));
-    assert!(is_reported, "expected {place}: …{words}…, found {traps:#?}");
+    assert_listed(&adapted(text).traps, &format!("{place}: warning"), words);
+}
+
+/// Expects a note at `line:column` that contains these words.
+#[track_caller]
+pub(super) fn assert_note(text: &str, place: &str, words: &str) {
+    assert_listed(&adapted(text).notes, &format!("{place}: note"), words);
 }
 
 #[track_caller]
-pub(super) fn assert_no_warning(text: &str, words: &str) {
-    let traps: Vec<_> = adapted(text)
-        .traps
+fn assert_listed(differences: &[AdaptWarning], begin: &str, words: &str) {
+    let lines: Vec<_> = differences.iter().map(ToString::to_string).collect();
+    let begin = format!("Caddyfile:{begin}: ");
+    let is_reported = lines
         .iter()
-        .map(ToString::to_string)
-        .collect();
-    assert!(!traps.iter().any(|trap| trap.contains(words)), "{traps:#?}");
+        .any(|line| line.starts_with(&begin) && line.contains(words));
+    assert!(is_reported, "expected {begin}…{words}…, found {lines:#?}");
+}
+
+/// Expects neither a warning nor a note with these words.
+#[track_caller]
+pub(super) fn assert_no_warning(text: &str, words: &str) {
+    let adapted = adapted(text);
+    let differences = adapted.traps.iter().chain(&adapted.notes);
+    let lines: Vec<_> = differences.map(ToString::to_string).collect();
+    assert!(!lines.iter().any(|line| line.contains(words)), "{lines:#?}");
 }
 
 #[test]
@@ -70,8 +76,8 @@ fn forwarding_headers_on_responses() {
          }\n\
          reverse_proxy a:1",
     );
-    assert_warning(&text, "3:1", "`x-forwarded-proto` is set on answers");
-    assert_warning(&text, "4:1", "`x-real-ip` is set on answers");
+    assert_note(&text, "3:1", "`x-forwarded-proto` is set on answers");
+    assert_note(&text, "4:1", "`x-real-ip` is set on answers");
 
     let edits = &adapted(&text).routes[0].response_headers;
     assert_eq!(
@@ -83,7 +89,7 @@ fn forwarding_headers_on_responses() {
 #[test]
 fn ip_hash_on_socket_io() {
     let text = site("reverse_proxy /socket.io/* a:1 b:1 {\nlb_policy ip_hash\n}");
-    assert_warning(&text, "3:1", "`room_query = \"roomId\"`");
+    assert_note(&text, "3:1", "`room_query = \"roomId\"`");
     assert_eq!(
         adapted(&text).routes[0].room_query.as_deref(),
         Some("roomId")
@@ -140,7 +146,7 @@ fn polls_beside_websockets() {
     let text = site(&format!(
         "{websockets}reverse_proxy a:1 b:1 {{\nlb_policy first\n}}"
     ));
-    assert_warning(&text, "6:1", "go to route `rest`; it got `room_query");
+    assert_note(&text, "6:1", "go to route `rest`; it got `room_query");
 
     let routes = adapted(&text).routes;
     assert_eq!(
@@ -171,12 +177,12 @@ fn polls_beside_websockets() {
 
 #[test]
 fn no_health_check() {
-    assert_warning(
+    assert_note(
         &site("reverse_proxy /socket.io/* a:1"),
         "2:1",
         "WebSockets to dead upstreams",
     );
-    assert_warning(
+    assert_note(
         &site("reverse_proxy a:1"),
         "2:1",
         "requests to dead upstreams",
@@ -212,7 +218,7 @@ fn plain_http_to_a_tls_port() {
 #[test]
 fn a_health_page_behind_the_session_store_is_replaced() {
     let text = site("reverse_proxy /socket.io/* a:1 {\nhealth_uri /health\n}");
-    assert_warning(&text, "3:1", "session store");
+    assert_note(&text, "3:1", "session store");
     assert_eq!(
         adapted(&text).health.unwrap().probe,
         twinsite_model::spec::ProbeKind::SocketIo
@@ -245,7 +251,7 @@ fn each_service_keeps_its_own_probe() {
 
 #[test]
 fn https_without_a_certificate() {
-    assert_warning(
+    assert_note(
         "a.org {\nrespond x\n}",
         "1:1",
         "accepts the terms of service of Let's Encrypt",
@@ -284,11 +290,21 @@ fn health_checks_that_differ() {
         "4:1",
         "found only after 1m 30s",
     );
-    assert_warning(
+    assert_note(
         &site("reverse_proxy a:1 {\nmax_fails 3\n}"),
         "3:1",
         "`fail_duration`",
     );
+}
+
+#[test]
+fn only_a_probe_interval_that_finds_a_dead_upstream_soon_is_kept() {
+    let interval = |written: &str| {
+        let text = format!("reverse_proxy a:1 {{\nhealth_uri /x\nhealth_interval {written}\n}}");
+        adapted(&site(&text)).health.unwrap().interval.to_string()
+    };
+    assert_eq!(interval("3s"), "3s");
+    assert_eq!(interval("30s"), "1s");
 }
 
 #[test]
@@ -298,34 +314,36 @@ fn ignored_settings() {
         "2:1",
         "no meaning here",
     );
-    assert_warning("{\ndebug\n}\n:80 {\nrespond x\n}", "2:1", "no meaning here");
-    assert_warning(
+    assert_note("{\ndebug\n}\n:80 {\nrespond x\n}", "2:1", "no meaning here");
+    assert_note(
         &site("log_skip /health\nrespond x"),
         "2:1",
         "no meaning here",
     );
     assert_warning(&site("log\nrespond x"), "2:1", "`access_log`");
 
+    let with = |line: &str| site(&format!("reverse_proxy a:1 {{\n{line}\n}}"));
+    assert_warning(&with("stream_timeout 24h"), "3:1", "however old");
+    let long_timeout = with("transport http {\nread_timeout 24h\n}");
+    assert_warning(&long_timeout, "4:1", "at most an hour");
+
     for (line, words) in [
         ("lb_retries 3", "two other upstreams"),
         ("lb_try_duration 2s", "`retry_percent`"),
         ("flush_interval -1", "forwarded immediately"),
-        ("stream_timeout 24h", "however old"),
         ("stream_close_delay 5m", "removed upstreams"),
         ("lb_policy random", "one upstream after the other"),
         (
             "transport http {\nkeepalive_interval 30s\n}",
             "closes idle connections",
         ),
-        ("transport http {\nread_timeout 24h\n}", "at most an hour"),
     ] {
-        let text = site(&format!("reverse_proxy a:1 {{\n{line}\n}}"));
         let place = match line {
             line if line.starts_with("transport") => "4:1",
             line if line.starts_with("lb_policy") => "3:11",
             _ => "3:1",
         };
-        assert_warning(&text, place, words);
+        assert_note(&with(line), place, words);
     }
 }
 
@@ -347,8 +365,9 @@ fn differences_from_caddy() {
         "different machine on each node",
     );
 
-    assert_warning(&site("respond /a x"), "1:1", "empty 200");
+    assert_note(&site("respond /a x"), "1:1", "empty 200");
     assert_no_warning(&site("respond x"), "empty 200");
+    assert_note(&site("root /srv\nfile_server"), "3:1", "begin with a dot");
     assert_warning(
         &site("reverse_proxy a:1\nrespond x"),
         "2:1",
@@ -359,7 +378,7 @@ fn differences_from_caddy() {
         &site("route {\nreverse_proxy /a a:1\nrespond x\n}"),
         "no request",
     );
-    assert_warning(
+    assert_note(
         "{\nservers {\nprotocols h1 h2 h3\n}\n}\n:80 {\nrespond x\n}",
         "3:17",
         "no HTTP/3",
@@ -391,7 +410,7 @@ fn upgrades_keep_their_meaning_or_get_a_warning() {
          }\n\
          }",
     );
-    assert_warning(&text, "3:11", "is not needed");
+    assert_note(&text, "3:11", "is not needed");
     assert_warning(&text, "5:1", "also counts WebSockets");
     assert_eq!(adapted(&text).routes[0].upgrades, ["*"]);
 }

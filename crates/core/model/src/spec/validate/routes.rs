@@ -397,16 +397,6 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             findings,
         );
 
-        if splits_clients(spec, route) {
-            findings.add(
-                key("route", index, &route.name, "sticky"),
-                "missing, so a client reaches another upstream after a move, a reload or a change \
-                 of its IP version",
-                "write `sticky = \"cookie\"`, or `balance = \"round_robin\"` if the upstreams keep \
-                 no state",
-            );
-        }
-
         // A route with `sticky = "websocket"` follows a client to its room's upstream by a cookie.
         // The room's route sets that cookie only with the same setting.
         let follows = |other: &&RouteSpec| {
@@ -442,6 +432,31 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
             "put the narrower route first",
         );
     }
+
+    warn_of_split_clients(spec, findings);
+}
+
+/// Warns once of all routes that need `sticky`, because they share cause and remedy.
+fn warn_of_split_clients(spec: &ClusterSpec, findings: &mut Findings) {
+    let routes = spec.routes.iter().enumerate();
+    let mut splitting = routes.filter(|(_, route)| splits_clients(spec, route));
+    let Some((index, first)) = splitting.next() else {
+        return;
+    };
+
+    let others = match splitting.count() {
+        0 => String::new(),
+        1 => " here and in 1 later route".to_owned(),
+        count => format!(" here and in {count} later routes"),
+    };
+    findings.add(
+        key("route", index, &first.name, "sticky"),
+        format!(
+            "missing{others}, so a client reaches another upstream after a move, a reload or a \
+             change of its IP version"
+        ),
+        "write `sticky = \"cookie\"`, or `balance = \"round_robin\"` if the upstreams keep no state",
+    );
 }
 
 /// Whether only its address binds a client to an upstream, at a web service or with two entrances.

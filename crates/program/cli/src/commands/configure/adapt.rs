@@ -1,6 +1,7 @@
 //! `twinsite adapt`: converts a Caddyfile to a specification fragment, or merges it into a full
 //! specification.
 
+use crate::bootstrap::{shorten, text_of};
 use crate::error::{CliError, Exit};
 use crate::output;
 use clap::Args;
@@ -9,15 +10,15 @@ use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
 use twinsite_caddyfile::{
-    AdaptOptions, AdaptWarning, AdaptedConfig, BYTES_MAX, SourceEnvironment, adapt, read,
+    AdaptOptions, AdaptWarning, AdaptedConfig, BYTES_MAX, Service, SourceEnvironment, adapt, read,
 };
 use twinsite_diagnostics::{Diagnostic, FileError, first_lines, read_text};
 use twinsite_model::SiteName;
 use twinsite_model::spec::{
-    self, AcmeSpec, CertificateSpec, Cidr, ClusterSpec, HealthSpec, RouteSpec, Scheme,
-    UpstreamSpec, matches_wildcards, validate,
+    self, AcmeSpec, CertificateSpec, Cidr, ClusterSpec, HealthSpec, MeetingServer, RouteSpec,
+    Scheme, UpstreamSpec, matches_wildcards, validate,
 };
-use twinsite_node_config::config::read_cluster;
+use twinsite_node_config::config::{parse_cluster, read_cluster_text};
 
 /// `adapt`.
 #[derive(Debug, Args)]
@@ -30,10 +31,11 @@ use twinsite_node_config::config::read_cluster;
   twinsite adapt Caddyfile --cluster cluster.toml \\
     --upstream-site meet-7:3443=sbg
 
-Each upstream's site comes from `--upstream-site`, else from a cluster site whose name starts its host name
+For a new cluster, use `twinsite init --caddyfile`. Each upstream's site comes from `--upstream-site`, else
+from the cluster's upstream or host at that address, else from a cluster site whose name starts its host name
 (`gra-1:3443` is at `gra`), else from `--site`. An unsupported feature is an error, and no output is
-printed. A difference in behaviour is a warning. Preview the result with `twinsite apply new.toml
---dry-run`.")]
+printed. A difference that needs your decision is a warning. Preview the result with `twinsite apply
+new.toml --dry-run`.")]
 pub struct AdaptArguments {
     /// Caddyfile to convert; `{$NAME}` in it expands to the environment variable NAME
     #[arg(value_name = "FILE")]
@@ -51,12 +53,15 @@ pub struct AdaptArguments {
     /// Keep `ip_hash` on Socket.IO routes instead of sending all clients of a room to one instance
     #[arg(long)]
     pub keep_ip_hash: bool,
+    /// Also list the differences from Caddy that need no decision
+    #[arg(long)]
+    pub notes: bool,
     /// Print JSON, including the warnings
     #[arg(long)]
     pub json: bool,
 }
 
-fn upstream_site(text: &str) -> Result<(String, SiteName), String> {
+pub(crate) fn upstream_site(text: &str) -> Result<(String, SiteName), String> {
     let (address, site) = text
         .rsplit_once('=')
         .ok_or("write HOST:PORT=SITE, as in `meet-1.example.org:3443=gra`")?;
@@ -68,9 +73,35 @@ fn upstream_site(text: &str) -> Result<(String, SiteName), String> {
 
 /// Prints the converted Caddyfile, or all its errors.
 pub(crate) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
-    let cluster = arguments.cluster.as_deref().map(read_cluster).transpose()?;
-    let text = read_text(&arguments.file, BYTES_MAX)?;
-    let name = arguments.file.display().to_string();
+    let text = arguments.cluster.as_deref().map(read_cluster_text);
+    let text = text.transpose()?;
+    let file = arguments.cluster.as_deref().zip(text.as_deref());
+    let cluster = file.map(|(path, text)| parse_cluster(path, text));
+    let cluster = cluster.transpose()?;
+
+    let options = AdaptOptions {
+        upstream_sites: arguments.upstream_sites.iter().cloned().collect(),
+        site: arguments.site.clone(),
+        keep_ip_hash: arguments.keep_ip_hash,
+        ..cluster.as_ref().map(options_of).unwrap_or_default()
+    };
+    let Some(adapted) = convert(&arguments.file, &options)? else {
+        return Ok(Exit::Wrong);
+    };
+
+    match cluster.zip(text) {
+        Some((cluster, text)) => print_whole(arguments, &adapted, cluster, &text),
+        None => print_part(arguments, &adapted),
+    }
+}
+
+/// Reads and converts a Caddyfile. Returns `None` after it has printed the file's errors.
+pub(crate) fn convert(
+    file: &Path,
+    options: &AdaptOptions,
+) -> Result<Option<AdaptedConfig>, CliError> {
+    let text = read_text(file, BYTES_MAX)?;
+    let name = file.display().to_string();
     let document = match read(&name, &text, &ProcessEnvironment) {
         Ok(document) => document,
         Err(error) => {
@@ -80,54 +111,54 @@ pub(crate) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
                 .map(ToString::to_string)
                 .collect();
             lines.insert(0, error.to_string());
-            return Ok(print_errors(lines));
+            print_errors(lines);
+            return Ok(None);
         }
     };
     if document.sites.is_empty() {
         let problem = "there is no site in this file; write one, such as `meet.example.org { \
              ... }`, or check the path";
-        return Ok(print_errors([FileError::new(
-            name,
-            Diagnostic::new(problem),
-        )]));
+        print_errors([FileError::new(name, Diagnostic::new(problem))]);
+        return Ok(None);
     }
 
-    let adapted = match adapt(&document, &adapt_options(arguments, cluster.as_ref())) {
-        Ok(adapted) => adapted,
-        Err(errors) => return Ok(print_errors(errors)),
-    };
-    check_named(arguments, &adapted)?;
-    match cluster {
-        Some(cluster) => print_whole(arguments, &adapted, cluster),
-        None => print_part(arguments, &adapted),
+    match adapt(&document, options) {
+        Ok(adapted) => {
+            check_named(options, &adapted)?;
+            Ok(Some(adapted))
+        }
+        Err(errors) => {
+            print_errors(errors);
+            Ok(None)
+        }
     }
 }
 
 /// Prints each error on its own line.
-fn print_errors(
-    errors: impl IntoIterator<Item: std::fmt::Display, IntoIter: ExactSizeIterator>,
-) -> Exit {
+fn print_errors(errors: impl IntoIterator<Item: std::fmt::Display, IntoIter: ExactSizeIterator>) {
     anstream::eprintln!("{}", first_lines(errors));
-    Exit::Wrong
 }
 
-fn adapt_options(arguments: &AdaptArguments, cluster: Option<&ClusterSpec>) -> AdaptOptions {
-    let sites = cluster.into_iter().flat_map(|cluster| &cluster.sites);
+/// Returns the options that follow from a cluster's specification.
+pub(crate) fn options_of(cluster: &ClusterSpec) -> AdaptOptions {
+    let sites = cluster.sites.iter().filter(|site| !site.witness);
+    let hosts = cluster.nodes.iter().filter(|node| node.kind.serves());
     AdaptOptions {
-        upstream_sites: arguments.upstream_sites.iter().cloned().collect(),
-        known_sites: sites
-            .filter(|site| !site.witness)
-            .map(|site| site.name.clone())
-            .collect(),
-        site: arguments.site.clone(),
-        keep_ip_hash: arguments.keep_ip_hash,
-        has_certificates: cluster
-            .is_some_and(|cluster| cluster.acme.is_none() && !cluster.certificates.is_empty()),
+        known_sites: sites.map(|site| site.name.clone()).collect(),
+        host_sites: hosts.map(|it| (it.peer.ip(), it.site.clone())).collect(),
+        known_upstreams: cluster.upstreams.clone(),
+        service: match cluster.media.server {
+            _ if !cluster.media.enabled => Service::Web,
+            Some(MeetingServer::Edumeet3) => Service::Edumeet,
+            None => Service::Unknown,
+        },
+        has_certificates: cluster.acme.is_none() && !cluster.certificates.is_empty(),
+        ..AdaptOptions::default()
     }
 }
 
 /// Rejects an `--upstream-site` for an unknown upstream, which is probably a typo.
-fn check_named(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<(), CliError> {
+fn check_named(options: &AdaptOptions, adapted: &AdaptedConfig) -> Result<(), CliError> {
     let is_known = |address: &String| {
         adapted
             .upstreams
@@ -135,12 +166,8 @@ fn check_named(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<()
             .any(|upstream| upstream.address == *address)
     };
 
-    match arguments
-        .upstream_sites
-        .iter()
-        .find(|(address, _)| !is_known(address))
-    {
-        Some((address, _)) => Err(CliError::Usage(format!(
+    match options.upstream_sites.keys().find(|it| !is_known(it)) {
+        Some(address) => Err(CliError::Usage(format!(
             "--upstream-site {address}: the Caddyfile has no such upstream; use the host and \
              port shown as `address` under [[upstream]]"
         ))),
@@ -190,28 +217,31 @@ fn print_part(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<Exi
         health: adapted.health.as_ref(),
         proxy: says_of_proxy.then_some(proxy),
     };
-    let text = toml::to_string(&part).map_err(|error| {
-        CliError::Usage(format!("TOML cannot hold this specification: {error}"))
-    })?;
-    print(arguments, &part, &text, &adapted.traps, &[])
+    let mut document = toml::to_string(&part)
+        .map_err(|error| error.to_string())
+        .and_then(|text| text.parse().map_err(|error| format!("{error}")))
+        .map_err(|error| {
+            CliError::Usage(format!("TOML cannot hold this specification: {error}"))
+        })?;
+    shorten(&mut document);
+    print(arguments, &part, &document.to_string(), adapted, &[])
 }
 
 fn print_whole(
     arguments: &AdaptArguments,
     adapted: &AdaptedConfig,
     mut cluster: ClusterSpec,
+    former_text: &str,
 ) -> Result<Exit, CliError> {
     let former_ips = cluster.floating_ips.clone();
     adapted.put_into(&mut cluster);
-    let text = spec::to_toml(&cluster).map_err(|error| {
-        CliError::Usage(format!("TOML cannot hold this specification: {error}"))
-    })?;
+    let text = text_of(former_text, &cluster)?;
 
     // The merged specification may be invalid, for example with an upstream at an unknown site.
     let cluster = match spec::from_toml(&text) {
         Ok(cluster) => cluster,
         // Positions in the merged text would not be those of any file.
-        Err(error) => return Ok(print_errors([error.in_file(arguments.file.display(), "")])),
+        Err(error) => return Err(error.in_file(arguments.file.display(), "").into()),
     };
     let mut warnings: Vec<_> = validate::warnings(&cluster)
         .iter()
@@ -238,32 +268,36 @@ fn print_whole(
         warnings.push(what.to_owned());
     }
 
-    print(arguments, &cluster, &text, &adapted.traps, &warnings)
+    print(arguments, &cluster, &text, adapted, &warnings)
 }
 
 fn print(
     arguments: &AdaptArguments,
     spec: &impl Serialize,
     text: &str,
-    traps: &[AdaptWarning],
+    adapted: &AdaptedConfig,
     warnings: &[String],
 ) -> Result<Exit, CliError> {
     if arguments.json {
-        let traps = traps.iter().map(|trap| {
-            json!({
-                "place": trap.place.to_string(),
-                "what": trap.what,
-                "remedy": trap.remedy,
-            })
-        });
-        output::json(
-            &json!({ "spec": spec, "traps": traps.collect::<Vec<_>>(), "warnings": warnings }),
-        )?;
+        let listed = |differences: &[AdaptWarning]| -> Vec<_> {
+            let each = differences.iter();
+            each.map(
+                |it| json!({ "place": it.place.to_string(), "what": it.what, "remedy": it.remedy }),
+            )
+            .collect()
+        };
+        output::json(&json!({
+            "spec": spec,
+            "traps": listed(&adapted.traps),
+            "notes": listed(&adapted.notes),
+            "warnings": warnings,
+        }))?;
         return Ok(Exit::Done);
     }
 
-    for trap in traps {
-        anstream::eprintln!("{trap}");
+    let notes = adapted.notes.iter().filter(|_| arguments.notes);
+    for difference in notes.chain(&adapted.traps) {
+        anstream::eprintln!("{difference}");
     }
     for warning in warnings {
         anstream::eprintln!("warning: {warning}");

@@ -150,14 +150,14 @@ pub(crate) fn combine_with_upstream(
                 HeaderOp::Set(value) if LISTS.contains(&name.as_str()) => {
                     *what = HeaderOp::Add(value.clone());
                 }
-                HeaderOp::Set(_) if name.as_str() == "cache-control" => notes.warn(
+                HeaderOp::Set(_) if name.as_str() == "cache-control" => notes.warn_unless_meeting(
                     &one.place,
                     "twinsite replaces the upstream's `Cache-Control`, even `private` or \
                      `no-store`; without `defer`, Caddy sends both values",
                     "write `+Cache-Control` to send both, `?Cache-Control` to prefer the \
                      upstream's value, or `>Cache-Control` to replace it",
                 ),
-                HeaderOp::Set(_) | HeaderOp::Replace(..) => notes.warn(
+                HeaderOp::Set(_) | HeaderOp::Replace(..) => notes.warn_unless_meeting(
                     &one.place,
                     "if the upstream sends one of these headers too, twinsite changes its \
                      value; without `defer`, Caddy keeps it beside this one",
