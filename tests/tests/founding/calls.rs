@@ -252,7 +252,7 @@ fn every_event(mode: AnnounceMode, forward: bool) {
     switch(&mut call, "gra", &[AT_GRA, AT_FLOATING]);
 
     if floats {
-        call.sites.filter(GRA, "input", "udp dport 40999 drop");
+        call.sites.filter(GRA, "input", "udp dport 44999 drop");
         let blocked = Instant::now();
         call.sites
             .wait("the alarm", |status| has_alarm(status, "media-lost"));

@@ -1,9 +1,11 @@
 //! `node.toml`: the local configuration of one host. All other settings are replicated by the
 //! cluster.
 
+mod instances;
 mod providers;
 mod sizes;
 
+pub use crate::config::instances::default_announced_file;
 pub use crate::config::providers::{ProvidersConfig, name_server};
 
 use crate::exclusions_file;
@@ -64,7 +66,8 @@ pub struct NodeConfig {
     /// Recipients of the notifications that this node sends while it is the leader.
     #[serde(default)]
     pub notify: NotifyConfig,
-    /// The meeting instances whose `announcedIp` this node delivers.
+    /// Meeting instances whose `announcedIp` this node delivers. With `media.server` in the specification, the node finds
+    /// its host's instances by itself, and only one with other settings needs an entry.
     #[serde(default, rename = "instance")]
     pub instances: Vec<InstanceConfig>,
     /// The endpoint at which meeting instances can also query their `announcedIp`.
@@ -478,7 +481,8 @@ fn own_entry(
         let key = format!("instance[{}].upstream", index + 1);
         let upstream = spec.upstream(&instance.upstream).ok_or_else(|| {
             let problem = format!(
-                "there is no upstream `{}` in {}",
+                "there is no upstream `{}` in {}; correct the name, or remove this [[instance]] \
+                 and write `server = \"edumeet-3\"` under [media] there",
                 instance.upstream,
                 cluster_path.display()
             );

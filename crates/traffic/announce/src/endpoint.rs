@@ -13,7 +13,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use query::AnnounceQuery;
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -68,6 +68,19 @@ impl AnnounceEndpoint {
             reports: watch::Sender::default(),
             forwarded: watch::Sender::default(),
         }
+    }
+
+    /// Replaces the instances. Those that stay keep their address and their report.
+    pub fn set_instances(&self, instances: impl IntoIterator<Item = UpstreamName>) {
+        let instances: BTreeSet<_> = instances.into_iter().collect();
+        self.reports
+            .send_modify(|all| all.retain(|name, _| instances.contains(name)));
+        self.published.send_modify(|all| {
+            all.retain(|name, _| instances.contains(name));
+            for name in instances {
+                all.entry(name).or_default();
+            }
+        });
     }
 
     /// Sets the address or host name that an instance should announce.
@@ -138,7 +151,9 @@ impl AnnounceEndpoint {
         };
         let upstream = &question.upstream;
         if !self.published.borrow().contains_key(upstream) {
-            let why = format!("`{upstream}` is not an [[instance]] in this node's node.toml");
+            let why = format!(
+                "`{upstream}` is no instance of this node; add an [[instance]] to its node.toml"
+            );
             return refuse(StatusCode::NOT_FOUND, why);
         }
 

@@ -1,21 +1,20 @@
-//! Media ports. Each instance has its own range, so that all instances can be reached at one
-//! address.
+//! The instances of the meeting server, and their media ports.
 //!
-//! *Media* is the audio and video of meetings. Each HTTP upstream counts as an *instance* of the
-//! meeting server. An instance has an explicit range in `media_ports`, or else gets the next free
-//! block of `media.ports`.
+//! *Media* is the audio and video of meetings. An *instance* is an upstream that receives media. It
+//! has an explicit range of ports in `media_ports`, or else gets the next free block of
+//! `media.ports`. Instances that share an address never share a port.
 
-use super::ClusterSpec;
 use super::values::port_range::PortRange;
+use super::{AnnounceMode, ClusterSpec, NodeSpec, UpstreamSpec};
 use crate::ids::UpstreamName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 /// Minimum number of ports per instance. Each participant needs two, and one answers probes.
 pub const MEDIA_PORTS_MIN: u32 = 16;
-/// Default number of ports per instance, if the range is large enough.
+/// Default number of ports per instance of an unknown server, if the range is large enough.
 const PORTS_EACH: u32 = 1_000;
 
 impl From<PortRange> for String {
@@ -32,13 +31,26 @@ pub struct MediaSpec {
     #[serde(skip_serializing_if = "Clone::clone")]
     #[schemars(extend("default" = true))]
     pub enabled: bool,
+    /// The meeting server that runs at the upstreams of the routes with rooms. Each node then tells the instances on
+    /// its host their address, and `twinsite deploy` gives them their configuration.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server: Option<MeetingServer>,
     /// The port range that is divided, in order, among the instances without their own `media_ports`.
     pub ports: PortRange,
-    /// Number of ports per instance. Default: 1,000, halved repeatedly until all instances fit.
+    /// Number of ports per instance. With `server`, the instances that share an address divide all of `ports` by
+    /// default. Without it, the default is 1,000, halved repeatedly until all instances fit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ports_each: Option<u16>,
     /// Whether every possible owner of a floating IP forwards traffic on an instance's ports to that instance, on any host.
     pub forward: bool,
+}
+
+/// A meeting server whose instances twinsite configures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum MeetingServer {
+    /// edumeet 3 or multiparty-meeting.
+    #[serde(rename = "edumeet-3")]
+    Edumeet3,
 }
 
 impl Default for MediaSpec {
@@ -46,6 +58,7 @@ impl Default for MediaSpec {
         // The range from the meeting service's documentation.
         Self {
             enabled: true,
+            server: None,
             ports: PortRange {
                 first: 40_000,
                 last: 49_999,
@@ -125,8 +138,35 @@ impl MediaPlan {
     /// explicit range overlaps one of them.
     pub fn of(spec: &ClusterSpec) -> Result<Self, PortAllocationError> {
         let media = &spec.media;
-        let explicit_ranges: Vec<_> = spec
-            .http_upstreams()
+        if media.server.is_none() {
+            let upstreams: Vec<_> = spec.http_upstreams().collect();
+            return Self::divide(media, &upstreams);
+        }
+
+        // Each site announces an address of its own, unless media may arrive at a floating IP.
+        let announces_floating_ip = spec
+            .sites
+            .iter()
+            .any(|site| site.announce == AnnounceMode::Floating);
+        let is_per_site = !announces_floating_ip && !media.forward;
+
+        let mut sharing_an_address = BTreeMap::<_, Vec<_>>::new();
+        for instance in spec.instances() {
+            let site = is_per_site.then_some(&instance.site);
+            sharing_an_address.entry(site).or_default().push(instance);
+        }
+
+        let mut plan = Self::default();
+        for instances in sharing_an_address.values() {
+            plan.0.extend(Self::divide(media, instances)?.0);
+        }
+        Ok(plan)
+    }
+
+    /// Divides the ports among instances that share an address.
+    fn divide(media: &MediaSpec, instances: &[&UpstreamSpec]) -> Result<Self, PortAllocationError> {
+        let explicit_ranges: Vec<_> = instances
+            .iter()
             .filter_map(|upstream| upstream.media_ports)
             .collect();
         let explicit_ranges = explicit_ranges.as_slice();
@@ -144,20 +184,26 @@ impl MediaPlan {
             blocks.filter(move |block| !explicit_ranges.iter().any(|range| range.overlaps(*block)))
         };
 
-        let blocks_needed = spec.http_upstreams().count() - explicit_ranges.len();
+        let blocks_needed = instances.len() - explicit_ranges.len();
+        let largest = match media.server {
+            Some(_) => {
+                media.ports.count() / u32::try_from(blocks_needed.max(1)).unwrap_or(u32::MAX)
+            }
+            None => PORTS_EACH,
+        };
         let each = match media.ports_each {
             // The validation also calls this with invalid sizes, and `step_by(0)` would panic.
             Some(each) => u32::from(each).max(MEDIA_PORTS_MIN),
             // The default size is halved until every instance gets a block. If no size fits, the
             // allocation below tries the minimum, and reports any instance that is left over.
-            None => std::iter::successors(Some(PORTS_EACH), |size| Some(size / 2))
+            None => std::iter::successors(Some(largest), |size| Some(size / 2))
                 .take_while(|size| *size >= MEDIA_PORTS_MIN)
                 .find(|size| free_blocks(*size).take(blocks_needed).count() == blocks_needed)
                 .unwrap_or(MEDIA_PORTS_MIN),
         };
 
         let mut blocks = free_blocks(each);
-        let ports = spec.http_upstreams().map(|upstream| {
+        let ports = instances.iter().map(|upstream| {
             let no_room = || PortAllocationError {
                 upstream: upstream.name.clone(),
                 ports: media.ports,
@@ -184,6 +230,30 @@ impl MediaPlan {
 }
 
 impl ClusterSpec {
+    /// Returns the instances of `media.server`: the upstreams of the routes with rooms, or all HTTP
+    /// upstreams if no such route names any. Empty without that key.
+    pub fn instances(&self) -> Vec<&UpstreamSpec> {
+        if self.media.server.is_none() || !self.media.enabled {
+            return Vec::new();
+        }
+
+        let with_rooms = self.routes.iter().filter(|route| route.has_rooms());
+        let named: BTreeSet<_> = with_rooms.flat_map(|route| &route.upstreams).collect();
+        self.http_upstreams()
+            .filter(|upstream| named.is_empty() || named.contains(&upstream.name))
+            .collect()
+    }
+
+    /// Returns the instances that may run on a node's host. An instance whose address is no node's,
+    /// such as a host name or a container's address, may run on each serving host of its site.
+    pub fn instances_at(&self, node: &NodeSpec) -> Vec<&UpstreamSpec> {
+        let mut instances = self.instances();
+        instances.retain(|instance| {
+            node.kind.serves() && instance.site == node.site && self.may_be_on_host(instance, node)
+        });
+        instances
+    }
+
     /// Returns the forwarding rules for the owner of a floating IP; empty if forwarding is off.
     pub fn media_routes(&self, floating: IpAddr) -> Vec<MediaRoute> {
         if !self.media.forward {
@@ -268,6 +338,52 @@ mod tests {
         assert_eq!(error.upstream, spec.upstreams[10].name);
     }
 
+    fn edumeet_spec() -> ClusterSpec {
+        let mut spec = sound_spec();
+        spec.media.server = Some(MeetingServer::Edumeet3);
+        for site in &mut spec.sites {
+            site.announce = AnnounceMode::Site;
+        }
+        spec
+    }
+
+    #[test]
+    fn instances_that_share_an_address_divide_the_whole_range() {
+        let ranges = |spec: &ClusterSpec| {
+            let plan = MediaPlan::of(spec).unwrap();
+            let ranges = plan.iter().map(|(_, ports)| ports.all().to_string());
+            ranges.collect::<Vec<_>>()
+        };
+
+        let mut spec = edumeet_spec();
+        spec.upstreams.truncate(3);
+        assert_eq!(ranges(&spec), ["40000-44999", "45000-49999", "40000-49999"]);
+
+        spec.sites[0].announce = AnnounceMode::Floating;
+        assert_eq!(ranges(&spec), ["40000-43332", "43333-46665", "46666-49998"]);
+    }
+
+    #[test]
+    fn an_instance_belongs_to_its_host_or_else_to_its_site() {
+        let mut spec = edumeet_spec();
+        spec.upstreams[0].address = SocketAddr::new(spec.nodes[1].peer.ip(), 3_443).to_string();
+        spec.upstreams[1].address = "multiparty-2:3443".to_owned();
+        let at = |spec: &ClusterSpec, node: usize| {
+            let instances = spec.instances_at(&spec.nodes[node]).into_iter();
+            instances.map(|it| it.name.to_string()).collect::<Vec<_>>()
+        };
+        assert_eq!(at(&spec, 0), ["gra-meet-2"]);
+        assert_eq!(at(&spec, 1), ["gra-meet-1", "gra-meet-2"]);
+
+        // An upstream without rooms is another service.
+        spec.routes[0].room_query = Some("roomId".to_owned());
+        spec.routes[0].upstreams = vec![spec.upstreams[0].name.clone()];
+        assert_eq!(at(&spec, 1), ["gra-meet-1"]);
+
+        spec.media.server = None;
+        assert_eq!(at(&spec, 1), [""; 0]);
+    }
+
     #[test]
     fn media_is_forwarded_only_if_enabled() {
         let mut spec = sound_spec();
@@ -298,8 +414,11 @@ mod tests {
             given in proptest::collection::vec(proptest::option::of((1_u16.., 0_u16..2_000)), 4),
             (first, more) in (1_u16.., 0_u16..),
             each in proptest::option::of(1_u16..),
+            server in proptest::option::of(Just(MeetingServer::Edumeet3)),
         ) {
             let mut spec = sound_spec();
+            spec.media.server = server;
+            spec.media.forward = true;
             for (upstream, given) in spec.upstreams.iter_mut().zip(given) {
                 upstream.media_ports = given.and_then(|(first, more)| PortRange::new(first, first.saturating_add(more)));
             }

@@ -124,12 +124,8 @@ async fn run_node(
     // node without a database, that token may be from an earlier cluster, and would block this
     // cluster's lower ones.
     if !data.join(RedbDisk::FILE).exists() {
-        let files = loaded
-            .node
-            .instances
-            .iter()
-            .map(|instance| instance.announced_file.as_path());
-        if let Err(error) = forget_tokens(files) {
+        let files = loaded.node.announced_files(&loaded.spec);
+        if let Err(error) = forget_tokens(files.values().map(std::path::PathBuf::as_path)) {
             tracing::warn!(%error, "the token of an earlier cluster could not be removed");
         }
     }

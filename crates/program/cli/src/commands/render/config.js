@@ -1,6 +1,7 @@
 // config.js of the meeting server (edumeet 3, multiparty-meeting), for the instance `%NAME%`.
 // Made by `twinsite render config-js %NAME%`. What else you configure belongs in `config.own.js` beside this file.
-// In edumeet 3.5, both belong in `server/config`, and take effect after `yarn build` and a restart.
+// In edumeet 3.5, both belong in `server/config`, and take effect after `yarn build` and a restart. The unit that
+// `twinsite deploy` installs puts this file in its place by itself.
 'use strict';
 
 const dgram = require('dgram');
@@ -18,6 +19,9 @@ const SITE_ADDRESS = %SITE_ADDRESS%;
 const FLOATING_IPS = %FLOATING_IPS%;
 const HAS_SECOND_ENTRANCE = %HAS_SECOND_ENTRANCE%;
 const ANY = %LISTEN_ANY%;
+// No other instance has these ports at the same address.
+const MEDIA_PORTS = { first: %RTC_MIN%, last: %RTC_MAX% };
+const SHARED_COOKIE_SECRET = %COOKIE_SECRET%; // of all instances; null if the cluster has none
 
 let own = {};
 try {
@@ -206,12 +210,43 @@ try {
 
 // --- what the server reads ---------------------------------------------------------------------------------------------
 
-const cookieSecret = own.cookieSecret || process.env.COOKIE_SECRET;
+// The cluster's secret wins: with another one, a failover would log everybody out.
+const ownCookieSecret = own.cookieSecret || process.env.COOKIE_SECRET;
+const cookieSecret = SHARED_COOKIE_SECRET || ownCookieSecret;
+if (ownCookieSecret && ownCookieSecret !== cookieSecret) {
+  console.warn('config.js: COOKIE_SECRET and cookieSecret are ignored; ' +
+    "to choose the secret of all instances, write it into cookie.secret in the cluster's folder, and deploy");
+}
 if (!cookieSecret) {
   // The server would hide an exception, and start with its defaults.
   console.error('config.js: set COOKIE_SECRET (or cookieSecret in config.own.js), the same for all instances: ' +
     'whoever is moved to another one would have to log in again');
   process.exit(1);
+}
+
+const ownMediasoup = own.mediasoup || {};
+
+/**
+ * The server divides the ports equally among its workers. It fills a worker up to `routerScaleSize` participants before it
+ * spreads a room, and refuses whoever gets a worker without ports. So there are only as many workers as can be filled.
+ * @returns {number}
+ */
+function numWorkers() {
+  const threads = os.cpus().length || 1;
+  const participants = own.routerScaleSize || 40;
+  const ports = MEDIA_PORTS.last - MEDIA_PORTS.first;
+
+  // A participant takes two ports, and two more during a reconnect. A worker also takes one for each pipe to another.
+  const portsNeeded = (/** @type {number} */ workers) => 4 * participants + workers - 1;
+  let most = 1;
+  while (Math.floor(ports / (most + 1)) >= portsNeeded(most + 1)) most++;
+
+  const wanted = ownMediasoup.numWorkers;
+  if (wanted > most) {
+    console.warn(`config.js: the media ports suffice for ${most} workers, and not for ${wanted}; ` +
+      'enlarge `media.ports` in cluster.toml, or lower routerScaleSize in config.own.js');
+  }
+  return Math.min(wanted >= 1 ? Math.floor(wanted) : threads, most);
 }
 
 module.exports = {
@@ -242,14 +277,13 @@ module.exports = {
 
   // The server puts this object in place of its own one, and does not merge them: it must be complete.
   mediasoup : {
-    numWorkers : os.cpus().length,
+    numWorkers : numWorkers(),
     worker     : {
       logLevel   : 'warn',
       logTags    : [ 'info', 'ice', 'dtls', 'rtp', 'srtp', 'rtcp' ],
-      // Nobody else's, at no site: media that comes to the floating IP is told apart by its port. The server parts them
-      // among its workers.
-      rtcMinPort : %RTC_MIN%,
-      rtcMaxPort : %RTC_MAX%
+      ...ownMediasoup.worker,
+      rtcMinPort : MEDIA_PORTS.first,
+      rtcMaxPort : MEDIA_PORTS.last
     },
     router : {
       mediaCodecs : [
@@ -264,12 +298,12 @@ module.exports = {
           parameters : { 'packetization-mode'      : 1, 'profile-level-id'        : '42e01f',
             'level-asymmetry-allowed' : 1, 'x-google-start-bitrate'  : 1000 } }
       ],
-      ...(own.mediasoup && own.mediasoup.router)
+      ...ownMediasoup.router
     },
     webRtcTransport : {
       initialAvailableOutgoingBitrate : 1000000,
       maxIncomingBitrate              : 1500000,
-      ...(own.mediasoup && own.mediasoup.webRtcTransport),
+      ...ownMediasoup.webRtcTransport,
       // A getter: it is read anew for every transport, so that an address changes without a restart. Copied into a plain
       // object it would stand still.
       listenIps : [ {

@@ -3,6 +3,7 @@
 
 use super::CliError;
 use super::input::{Fragment, RenderInput};
+use crate::bootstrap::HOST_COOKIE_SECRET;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,11 +16,13 @@ const TEMPLATE: &str = include_str!("config.js");
 const ENDPOINT: &str = "127.0.0.1:7103";
 /// The Redis port given in the meeting service's documentation.
 const REDIS_PORT: u16 = 6_379;
+/// Maximum size of the file with the cookie secret.
+const SECRET_BYTES_MAX: usize = 4_096;
 
 pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fragment, CliError> {
     let ports = known.plan()?.ports(&upstream.name).ok_or_else(|| {
         CliError::Usage(format!(
-            "{}: `{}` has no ports",
+            "{}: `{}` is no meeting instance; name an upstream of a route with rooms",
             known.cluster_file.display(),
             upstream.name
         ))
@@ -79,6 +82,7 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
         ("%LISTEN_PORT%", json!(port)),
         ("%TRUST_PROXY%", json!(proxies(known))),
         ("%REDIS%", redis(known)),
+        ("%COOKIE_SECRET%", json!(cookie_secret(known)?)),
         ("%RTC_MIN%", json!(ports.media().first())),
         ("%RTC_MAX%", json!(ports.media().last())),
     ];
@@ -102,6 +106,28 @@ fn fill(template: &str, values: &[(&str, Value)]) -> String {
         .map(|part| fill(part, rest))
         .collect::<Vec<_>>()
         .join(&value.to_string())
+}
+
+/// Returns the secret that all instances share, if the host's files are known and have one.
+fn cookie_secret(known: &RenderInput) -> Result<Option<String>, CliError> {
+    let (Some(node), Some(_)) = (&known.local_node, known.spec.media.server) else {
+        return Ok(None);
+    };
+
+    // A user who may not look into the folder must get an error, and no file without the secret.
+    let path = node.file.with_file_name(HOST_COOKIE_SECRET);
+    if matches!(path.try_exists(), Ok(false)) {
+        return Ok(None);
+    }
+
+    let text = twinsite_diagnostics::read_text(&path, SECRET_BYTES_MAX)?;
+    match text.trim() {
+        "" => Err(CliError::Usage(format!(
+            "{} is empty; write a secret into cookie.secret in the cluster's folder",
+            path.display()
+        ))),
+        secret => Ok(Some(secret.to_owned())),
+    }
 }
 
 fn endpoint(known: &RenderInput) -> Value {

@@ -2,10 +2,12 @@
 
 use super::arguments::RenderArguments;
 use crate::error::CliError;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{MediaPlan, NodeSpec, UpstreamSpec};
-use twinsite_node_config::config::{NodeConfig, read_cluster, read_node};
+use twinsite_node_config::config::{
+    HostConfig, NodeConfig, default_announced_file, read_cluster, read_node,
+};
 use twinsite_node_config::known_spec::KnownSpec;
 
 /// A generated file.
@@ -84,6 +86,17 @@ impl RenderInput {
         })
     }
 
+    /// Returns the input for a host of the cluster's folder.
+    pub(super) fn of_host(host: &HostConfig) -> Self {
+        Self {
+            cluster_file: host.node.cluster_file.clone(),
+            spec: host.spec.clone(),
+            node: Some(host.node.clone()),
+            config_file: None,
+            local_node: Some(host.node.clone()),
+        }
+    }
+
     pub(super) fn upstream(&self, name: &str) -> Result<&UpstreamSpec, CliError> {
         let known = self
             .spec
@@ -160,7 +173,7 @@ impl RenderInput {
         let instances = self.node.iter().flat_map(|node| &node.instances);
         let mut files = instances.filter(|instance| instance.upstream == upstream.name);
         files.next().map_or_else(
-            || Path::new("/run/twinsite/announced").join(upstream.name.as_str()),
+            || default_announced_file(&upstream.name),
             |instance| instance.announced_file.clone(),
         )
     }

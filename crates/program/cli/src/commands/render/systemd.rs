@@ -130,17 +130,37 @@ fn settings(known: &RenderInput) -> Option<Fragment> {
     })
 }
 
-fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
+pub(super) fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
     let name = &upstream.name;
     let file = known.announced_file(upstream);
     let file = argument(&file.to_string_lossy());
 
     let service = format!("meeting-{name}.service");
+    let (about, config) = if known.spec.media.server.is_some() {
+        let path = super::deployed_config_js(name);
+        let about = format!(
+            "# For another folder or user, run `systemctl edit {service}`, and set \
+             WorkingDirectory, BindReadOnlyPaths and User.\n"
+        );
+        let config = format!(
+            "# The file from `twinsite deploy` hides that of the build, so all instances of a host \
+             can share one folder.\n\
+             BindReadOnlyPaths=-{path}:/opt/meeting/server/dist/config/config.js\n\
+             SupplementaryGroups=meeting\n"
+        );
+        (about, config)
+    } else {
+        let about = format!(
+            "# Set its folder, program and user below. In /etc/twinsite/{name}.env, set\n\
+             # COOKIE_SECRET=... (the same for all instances) and, if needed, REDIS_PASSWORD=...\n\
+             # Run `yarn build` in its folder after each change of config/config.js.\n"
+        );
+        (about, String::new())
+    };
+
     let text = format!(
-        "# The meeting server `{name}`. Set its folder, program and user below. In \
-         /etc/twinsite/{name}.env, set\n\
-         # COOKIE_SECRET=... (the same for all instances) and, if needed, REDIS_PASSWORD=...\n\
-         # Run `yarn build` in its folder after each change of config/config.js.\n\
+        "# The meeting server `{name}`.\n\
+         {about}\
          [Unit]\n\
          Description=meeting server {name}\n\
          After=network-online.target twinsite-node.service\n\
@@ -149,6 +169,7 @@ fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
          Type=exec\n\
          User=meeting\n\
          WorkingDirectory=/opt/meeting/server\n\
+         {config}\
          EnvironmentFile=-/etc/twinsite/{name}.env\n\
          # The config.js from `twinsite render config-js {name}` reads the address again for \
          every client. A server that reads\n\

@@ -50,7 +50,7 @@ fn an_instance_gets_its_own_ports_and_node_settings() {
 
             let first = text
                 .lines()
-                .find(|line| line.contains("rtcMinPort :"))
+                .find(|line| line.contains("const MEDIA_PORTS"))
                 .unwrap()
                 .to_owned();
             assert!(!ports.contains(&first), "{first}");

@@ -2,8 +2,9 @@
 //! `twinsite-cluster-tasks` decides the value and the timing.
 
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -14,7 +15,7 @@ use twinsite_cluster_tasks::InstanceClient;
 use twinsite_connector::ConnectTarget;
 use twinsite_health::{AnnouncedPage, AnnouncementPoller};
 use twinsite_model::{ClusterSpec, UpstreamName};
-use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::config::{HostConfig, NodeConfig};
 
 /// Host names that sites announce instead of their addresses.
 #[derive(Debug, Clone, Default)]
@@ -53,11 +54,13 @@ pub(crate) struct AnnouncementHandle {
     pub endpoint: AnnounceEndpoint,
     names: AnnouncedNames,
     read_back: Arc<AnnouncementPoller>,
-    instances: Arc<BTreeSet<UpstreamName>>,
+    config: Arc<NodeConfig>,
+    /// This node's instances and their files, by the newest specification.
+    files: Arc<Mutex<BTreeMap<UpstreamName, PathBuf>>>,
 }
 
 impl AnnouncementHandle {
-    /// Starts reading back the instances in this node's configuration.
+    /// Starts reading back this node's instances.
     pub(crate) fn start(loaded: &HostConfig) -> Self {
         let interval = (loaded.spec.timing().lease / 2)
             .clamp(Duration::from_millis(100), Duration::from_secs(1));
@@ -66,18 +69,14 @@ impl AnnouncementHandle {
             interval,
         ));
 
-        let instances: BTreeSet<_> = loaded
-            .node
-            .instances
-            .iter()
-            .map(|instance| instance.upstream.clone())
-            .collect();
-        let endpoint = AnnounceEndpoint::new(instances.iter().cloned());
+        let files = loaded.node.announced_files(&loaded.spec);
+        let endpoint = AnnounceEndpoint::new(files.keys().cloned());
         Self {
             endpoint,
             names: AnnouncedNames::default(),
             read_back,
-            instances: Arc::new(instances),
+            config: Arc::new(loaded.node.clone()),
+            files: Arc::new(Mutex::new(files)),
         }
     }
 
@@ -85,19 +84,22 @@ impl AnnouncementHandle {
     pub(crate) fn configure(&self, spec: &ClusterSpec) {
         self.names.configure(spec);
         self.endpoint.set_forwarded(spec.media.forward);
+
+        let files = self.config.announced_files(spec);
+        self.endpoint.set_instances(files.keys().cloned());
         let mine = spec
             .http_upstreams()
-            .filter(|upstream| self.instances.contains(&upstream.name));
+            .filter(|upstream| files.contains_key(&upstream.name));
         self.read_back.configure(
             mine.map(|upstream| (upstream.name.clone(), ConnectTarget::of(upstream)))
                 .collect(),
         );
+        *self.files.lock() = files;
     }
 
-    /// Returns a sink that delivers through these files and through the endpoint.
-    pub(crate) fn files(&self, announcer: Announcer) -> AnnouncementFiles {
+    /// Returns a sink that delivers through the instances' files and through the endpoint.
+    pub(crate) fn files(&self) -> AnnouncementFiles {
         AnnouncementFiles {
-            announcer: Some(announcer),
             announced: self.clone(),
         }
     }
@@ -154,21 +156,18 @@ impl AnnouncementView {
 
 /// Writes the instances' address files on a blocking thread.
 pub(crate) struct AnnouncementFiles {
-    announcer: Option<Announcer>,
     announced: AnnouncementHandle,
 }
 
 impl InstanceClient for AnnouncementFiles {
     async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<ReconcileResult>> {
-        let mut announcer = self.announcer.take()?;
+        let files = self.announced.files.lock().clone();
+        let mut announcer = Announcer::new(files.into_iter().collect());
         let name = self.announced.names.of(wanted.address);
         let text = name.clone().unwrap_or_else(|| wanted.address.to_string());
-        let written = tokio::task::spawn_blocking(move || {
-            let done = announcer.reconcile(&wanted, name.as_deref());
-            (announcer, done)
-        });
-        let (announcer, done) = written.await.ok()?; // fails only during process shutdown
-        self.announcer = Some(announcer);
+        let written =
+            tokio::task::spawn_blocking(move || announcer.reconcile(&wanted, name.as_deref()));
+        let done = written.await.ok()?; // fails only during process shutdown
 
         for delivered in done.iter().filter(|delivered| delivered.result.is_ok()) {
             self.announced.endpoint.publish(&delivered.upstream, &text);
