@@ -75,24 +75,12 @@ impl Hosts {
         });
     }
 
-    /// Runs the guide's `init`, adds the provider's credentials, and copies each host's files.
+    /// Runs the guide's `init` with the simulator's credentials, and copies each host's files.
     pub(super) fn found_at_ovh(&self, init: &str) {
+        self.run(DESK, "cp provider/ovh.conf .");
         // No authority issues a certificate here, and both entrances would count as down.
-        let printed = self.run(DESK, &init.replace(" --https meet.example.org", ""));
-
-        let add_credentials = format!(
-            r#"key=$(cat provider/application-key)
-               for host in meet/hosts/*; do
-                 cp provider/application-secret $host/credentials/ovh.secret
-                 cp provider/consumer-key $host/credentials/ovh.consumer
-                 sed -i '/^# .provider.ovh/,$ s/^# //' $host/node.toml
-                 sed -i "/^application_key/ s/[.]../$key/" $host/node.toml
-                 echo "endpoint = 'https://{DESK}:8443/1.0'" >> $host/node.toml
-                 echo "ca_file = '$PWD/provider/ca.pem'" >> $host/node.toml
-               done"#
-        );
-        self.run(DESK, &add_credentials);
-        self.copy_files(&printed);
+        self.run(DESK, &init.replace(" --https meet.example.org", ""));
+        self.copy_folder("meet");
     }
 
     /// Returns curl's exit code for a request to an entrance.

@@ -96,7 +96,8 @@ fn the_tutorial_works_as_typed() {
         // These hosts have no systemd. `operation::lifecycle` types this block too.
         if commands.starts_with("twinsite deploy") {
             let [.., start, _] = super::setup_by_hand();
-            hosts.copy_files(&hosts.run(DESK, "twinsite init --spec shop/cluster.toml"));
+            hosts.run(DESK, "twinsite init --spec shop/cluster.toml");
+            hosts.copy_folder("shop");
             return Ok(TUTORIAL_HOSTS.map(|host| hosts.run(host, &start)).concat());
         }
 

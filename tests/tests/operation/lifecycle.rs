@@ -126,14 +126,11 @@ impl Operator {
         }
     }
 
-    /// Types the commands that `init` or `restore` has printed, and starts all hosts.
-    fn copy_and_start(&self, printed: &str) {
-        for copy in printed
-            .lines()
-            .filter(|line| line.trim_start().starts_with("scp "))
-        {
-            self.field.type_in(copy);
-        }
+    /// Copies each host's files by hand, and starts all hosts.
+    fn copy_and_start(&self) {
+        let spec = self.field.type_in("cat meet/cluster.toml");
+        self.field
+            .type_in(&crate::founding::copy_commands("meet", &spec));
         self.hosts.keys().for_each(|name| self.start(name));
         self.hosts.values().for_each(|it| self.load_firewalls(it));
     }
@@ -175,7 +172,8 @@ impl Operator {
         self.field
             .type_in(line("--spec meet/cluster.toml --webhook-file"));
         let add_redis = line("--spec meet/cluster.toml --managed-redis");
-        self.copy_and_start(&self.field.type_in(add_redis));
+        self.field.type_in(add_redis);
+        self.copy_and_start();
         self.field.type_in("cp -r meet/people/admin laptop");
     }
 
@@ -395,7 +393,8 @@ fn a_cluster_outlives_all_its_hosts_by_the_manual() {
         operator.lose(name);
         operator.boot(name, address);
     }
-    operator.copy_and_start(&operator.field.type_in("twinsite restore --folder meet"));
+    operator.field.type_in("twinsite restore --folder meet");
+    operator.copy_and_start();
     operator.verify("restored", "wit-1");
     assert_eq!(operator.status()["generation"], 3);
 }

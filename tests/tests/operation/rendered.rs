@@ -1,5 +1,7 @@
 //! The output of `twinsite render` is accepted by the programs it is meant for.
 
+mod instances;
+
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -28,6 +28,7 @@ pub(crate) fn prepare(
     provider: SimulatedProvider,
     config: &Config,
     identity: &ServerIdentity,
+    url: &str,
 ) -> Result<UnixListener, FolderError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
@@ -36,6 +37,8 @@ pub(crate) fn prepare(
     fs::create_dir_all(directory).map_err(failed(directory))?;
 
     let socket = control::bind(directory).map_err(failed(directory))?;
+    let authority = std::path::absolute(directory.join(AUTHORITY)).map_err(failed(directory))?;
+    let ovh_conf;
     let mut files = vec![(AUTHORITY, identity.authority.as_str(), 0o644)];
 
     match provider {
@@ -44,6 +47,17 @@ pub(crate) fn prepare(
                 files.push(("application-key", &key.application_key, 0o644));
                 files.push(("application-secret", key.application_secret.reveal(), 0o600));
                 files.push(("consumer-key", key.consumer_key.reveal(), 0o600));
+
+                // The same login, for `twinsite init --provider-key-file`.
+                ovh_conf = format!(
+                    "[default]\nendpoint={url}\n\n[{url}]\nca_file={}\napplication_key={}\n\
+                     application_secret={}\nconsumer_key={}\n",
+                    authority.display(),
+                    key.application_key,
+                    key.application_secret.reveal(),
+                    key.consumer_key.reveal()
+                );
+                files.push(("ovh.conf", &ovh_conf, 0o600));
             }
             if let Some(account) = config.ovh.accounts.first() {
                 files.push(("client-id", &account.client_id, 0o644));

@@ -93,8 +93,9 @@ impl Simulator {
             }
         };
         let tls = TlsAcceptor::from(identity.server()?);
-        let control =
-            directory.map(|directory| folder::prepare(directory, provider, &config, &identity));
+        let url = base_url(provider, address);
+        let control = directory
+            .map(|directory| folder::prepare(directory, provider, &config, &identity, &url));
         let control = control.transpose()?;
         route_all(&config).await?;
 
@@ -134,11 +135,7 @@ impl Simulator {
     /// Returns the base URL for clients, such as `https://127.0.0.1:8443`, with `/1.0` appended for
     /// OVH.
     pub fn url(&self) -> String {
-        let base = match self.shared.provider {
-            SimulatedProvider::Ovh => "/1.0",
-            SimulatedProvider::HetznerRobot => "",
-        };
-        format!("https://{}{base}", self.address)
+        base_url(self.shared.provider, self.address)
     }
 
     /// Returns the CA certificate that clients must trust, in PEM.
@@ -223,6 +220,13 @@ impl Simulator {
                 tracing::warn!(address = %address.block, %why, "removing a route failed");
             }
         }
+    }
+}
+
+fn base_url(provider: SimulatedProvider, address: SocketAddr) -> String {
+    match provider {
+        SimulatedProvider::Ovh => format!("https://{address}/1.0"),
+        SimulatedProvider::HetznerRobot => format!("https://{address}"),
     }
 }
 

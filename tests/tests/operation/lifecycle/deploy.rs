@@ -143,6 +143,67 @@ fn the_guides_two_commands_lead_to_production() {
 }
 
 #[test]
+fn a_caddyfile_is_deployed_before_its_instances_run() {
+    let Some(field) = bare_hosts() else { return };
+    let caddyfile = include_str!("../../../../deploy/example/meeting.Caddyfile");
+    std::fs::write(field.desk.path().join("Caddyfile"), caddyfile).unwrap();
+    field.type_in(&format!(
+        "twinsite init --caddyfile Caddyfile --site gra={GRA} --site sbg={SBG} --witness \
+         wit={WITNESS} --instance gra={GRA}:3443 --announce gra=192.0.2.10 --instance \
+         sbg={SBG}:3443 --announce sbg=198.51.100.10 --floating-ip {FLOATING} --interface eth0 \
+         --webhook-file webhook-url --acme-directory https://{DESK}:14000/dir"
+    ));
+
+    let printed = field.type_in(DEPLOY);
+    let secret = field.type_in("cat meet/cookie.secret");
+    for (address, name) in [(GRA, "gra-meet-1"), (SBG, "sbg-meet-1")] {
+        let start = format!("systemctl enable --now meeting-{name}");
+        assert!(printed.contains(&start), "{printed}");
+
+        // A script stands in for Node.js. It sees the files as the unit's user does.
+        let host = field.host(address);
+        host.must(&format!(
+            "set -e; mkdir -p /opt/meeting/server/dist/config
+             printf '#!/bin/sh\\ngrep SHARED_COOKIE dist/config/config.js; sleep 1d' > /usr/bin/node
+             chmod 755 /usr/bin/node; {start}"
+        ));
+        host.wait(&format!(
+            "journalctl --unit meeting-{name} | grep -qF -- '{}'",
+            secret.trim()
+        ));
+        host.must(&format!(
+            "! setpriv --reuid=nobody --regid=nogroup --clear-groups cat /etc/meeting/{name}/config.js"
+        ));
+    }
+
+    // An alarm is raised after two leases.
+    std::thread::sleep(Duration::from_secs(10));
+    let messages = field.messages.lock().clone();
+    assert!(
+        messages.iter().all(|it| it["urgency"] == "note"),
+        "{messages:#?}"
+    );
+
+    for (address, name) in [(GRA, "gra-meet-1"), (SBG, "sbg-meet-1")] {
+        field.host(address).must(&format!(
+            "systemd-run twinsite meeting-instance --listen {address}:3443 --name {name} \
+             --announced-file /run/twinsite/announced/{name}"
+        ));
+    }
+    retry("the status GOOD", SOON, || {
+        let status = field.try_out("twinsite status").out;
+        status.starts_with("GOOD").then_some(()).ok_or(status)
+    });
+
+    // A running node finds a renamed instance in the specification.
+    field.type_in(
+        "sed -i s/sbg-meet-1/renamed/g meet/cluster.toml; twinsite apply meet/cluster.toml --yes",
+    );
+    let standby = field.host(SBG);
+    standby.wait("grep -qx 198.51.100.10 /run/twinsite/announced/renamed");
+}
+
+#[test]
 fn interrupted_runs_found_and_upgrade_without_closing_a_websocket() {
     let Some(mut field) = bare_hosts() else {
         return;

@@ -4,7 +4,7 @@ mod name;
 
 pub(crate) use name::NameDraft;
 
-use super::service::{ServiceKind, tcp_upstreams, write_turn};
+use super::service::{ONE_SITE, ServiceKind, tcp_upstreams, write_turn};
 use std::fmt::{Display, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -69,6 +69,8 @@ pub(crate) struct SpecDraft {
     /// URL of the Redis for room placement. Without one, placement is kept in the replicated state.
     pub redis: Option<String>,
     pub service: ServiceKind,
+    /// Whether a web service may have clients at both sites at once.
+    pub is_active_active: bool,
     /// Host names that get automatic certificates.
     pub https: Vec<String>,
     /// Host name under which TURN shares port 443.
@@ -143,6 +145,8 @@ pub(crate) enum DraftError {
     NeedlessMediaNode(SiteName),
     #[error("--service tcp: the service has no HTTP and no rooms; omit --https and --redis")]
     NeedlessHttp,
+    #[error("--active-active: only a web service has this choice; add --service web, or omit it")]
+    ActiveActiveWithoutWeb,
     #[error("--service tcp: the clients have no address; add --floating-ip IP")]
     NoFloatingIp,
     #[error("--acme-directory: write `staging`, or a URL like https://acme.example.org/directory")]
@@ -238,6 +242,9 @@ impl SpecDraft {
 
         if let Some(group) = self.announced.iter().find(|group| !exists(&group.site)) {
             return Err(unknown("announce", &group.site));
+        }
+        if self.is_active_active && self.service != ServiceKind::Web {
+            return Err(DraftError::ActiveActiveWithoutWeb);
         }
         if !self.service.has_meetings() && !self.announced.is_empty() {
             return Err(DraftError::NeedlessAnnouncement);
@@ -435,6 +442,9 @@ impl SpecDraft {
         }
 
         text.push_str(&self.service.routes(&self.instances));
+        if self.service == ServiceKind::Web && !self.is_active_active {
+            text.push_str(ONE_SITE);
+        }
         if let Some(host) = &self.turn {
             write_turn(text, host, &self.instances)?;
         }
@@ -606,6 +616,7 @@ mod tests {
             }),
             redis: Some("redis://10.3.0.9:6379/0".to_owned()),
             service: ServiceKind::Edumeet3,
+            is_active_active: false,
             media_nodes: Vec::new(),
             https: Vec::new(),
             turn: None,

@@ -1,10 +1,12 @@
-//! Adds the managed Redis, a webhook and the tables of providers to the hosts' folders.
+//! Adds the managed Redis, the cookie secret, a webhook and the tables of providers to the hosts'
+//! folders.
 
 use super::error::ClusterFolderError;
 use super::folder::{ClusterFolder, PLAIN, SECRET, read, write};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{ClusterSpec, NodeName};
 
 /// The configuration of a managed Redis server, in its host's folder.
@@ -12,6 +14,10 @@ pub(crate) const REDIS_CONFIG: &str = "redis-twinsite.conf";
 const REDIS_EXAMPLE: &str = include_str!("../../../../../deploy/example/redis-twinsite.conf");
 const REDIS_PASSWORD: &str = "credentials/redis.password";
 const REDIS_PORT: u16 = 6_380;
+/// The secret with which all instances sign their cookies, in the cluster's folder.
+pub(super) const COOKIE_SECRET: &str = "cookie.secret";
+/// Its copy in a host's folder.
+pub(crate) const HOST_COOKIE_SECRET: &str = "credentials/cookie.secret";
 const WEBHOOK: &str = "credentials/webhook";
 
 const ABOUT_PROVIDERS: &str = "\
@@ -71,7 +77,7 @@ impl ClusterFolder {
             if let Some(server) = spec.redis_server(node.id)
                 && !home.join(REDIS_CONFIG).exists()
             {
-                let text = redis_config(server.address, &password);
+                let text = redis_config(spec, server.address, &password);
                 write(&home.join(REDIS_CONFIG), &text, SECRET)?;
             }
         }
@@ -88,12 +94,49 @@ impl ClusterFolder {
                 .trim()
                 .to_owned());
         }
+        self.new_secret()
+    }
 
+    fn new_secret(&self) -> Result<String, ClusterFolderError> {
         let mut bytes = [0; 24];
         let filled =
             getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()));
         filled.map_err(ClusterFolderError::at(&self.root))?;
         Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))
+    }
+
+    /// Copies the folder's cookie secret to each host with instances, so that a login is valid at
+    /// all of them. The first call makes the secret.
+    pub(super) fn share_cookie_secret(&self, spec: &ClusterSpec) -> Result<(), ClusterFolderError> {
+        let hosts = spec
+            .nodes
+            .iter()
+            .filter(|it| !spec.instances_at(it).is_empty());
+        let homes = hosts.map(|node| self.host(&node.name));
+        let copies: Vec<_> = homes
+            .filter(|home| home.is_dir())
+            .map(|home| home.join(HOST_COOKIE_SECRET))
+            .collect();
+        if copies.is_empty() {
+            return Ok(());
+        }
+
+        let original = self.root.join(COOKIE_SECRET);
+        if !original.exists() {
+            let secret = match copies.iter().find(|copy| copy.exists()) {
+                Some(copy) => read(copy)?,
+                None => self.new_secret()? + "\n",
+            };
+            write(&original, &secret, SECRET)?;
+        }
+
+        let secret = read(&original)?;
+        for copy in copies {
+            if !read(&copy).is_ok_and(|present| present == secret) {
+                write(&copy, &secret, SECRET)?;
+            }
+        }
+        Ok(())
     }
 
     /// Lets the Redis server of a replaced host listen at the new machine's address.
@@ -139,10 +182,26 @@ impl ClusterFolder {
     }
 }
 
-fn redis_config(address: SocketAddr, password: &str) -> String {
+/// Whether the managed Redis holds nothing but the logins of edumeet 3. The loss of a login harms
+/// less than a full server, at which nobody can log in.
+pub(crate) fn holds_only_logins(spec: &ClusterSpec) -> bool {
+    let instances = spec.instances();
+    let has_only_instances = !instances.is_empty() && instances.len() == spec.upstreams.len();
+    let holds_rooms = spec.sessions.store == SessionStoreKind::Redis && spec.sessions.url.is_none();
+    has_only_instances && !holds_rooms
+}
+
+fn redis_config(spec: &ClusterSpec, address: SocketAddr, password: &str) -> String {
     let password = password.replace('\\', "\\\\").replace('"', "\\\"");
+    let policy = if holds_only_logins(spec) {
+        "maxmemory-policy volatile-ttl"
+    } else {
+        "maxmemory-policy noeviction"
+    };
+
     REDIS_EXAMPLE
         .replace("bind 10.1.0.1 ", &format!("bind {} ", address.ip()))
         .replace("port 6380", &format!("port {}", address.port()))
+        .replace("maxmemory-policy noeviction", policy)
         .replace("CHANGE-ME", &format!("\"{password}\""))
 }

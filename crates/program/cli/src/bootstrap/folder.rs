@@ -49,7 +49,8 @@ pub(super) const HOST_KEY: &str = "credentials/node.key";
 
 pub struct ClusterFolder {
     pub(crate) root: PathBuf,
-    /// Whether a new `node.toml` has an `[[instance]]` for each upstream on its host.
+    /// Whether a new `node.toml` has an `[[instance]]` for each upstream on its host, if the
+    /// specification has no `media.server`.
     pub(crate) lists_instances: bool,
     /// The real folder, if this is a temporary copy. A copy prints no warnings.
     pub(super) original: Option<PathBuf>,
@@ -296,13 +297,14 @@ impl ClusterFolder {
                     spec,
                     node,
                     is_new && node.kind.votes(),
-                    self.lists_instances && spec.media.enabled,
+                    self.lists_instances && spec.media.enabled && spec.media.server.is_none(),
                 );
                 write(&config, &(own + &self.inherit(spec, node)?), PLAIN)?;
             }
             hosts.push((node.clone(), home));
         }
 
+        self.share_cookie_secret(spec)?;
         Ok(hosts)
     }
 
@@ -576,11 +578,13 @@ fn node_toml(
             .is_ok_and(|at: SocketAddr| at.ip() == node.peer.ip())
     };
 
-    if lists_instances
+    let has_listed_instance = lists_instances
         && spec
             .http_upstreams()
-            .any(|upstream| is_here(&upstream.address))
-    {
+            .any(|upstream| is_here(&upstream.address));
+    // With `media.server`, a later specification may put an instance on any serving host.
+    let may_have_instance = spec.media.server.is_some() && node.kind.serves();
+    if has_listed_instance || may_have_instance {
         // Nodes with loopback addresses share a machine.
         let own = Some(node.peer.ip()).filter(IpAddr::is_loopback);
         let listen = SocketAddr::new(

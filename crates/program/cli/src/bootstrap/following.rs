@@ -64,7 +64,7 @@ impl ClusterFolder {
                 self.write_generated(&home.join("client.toml"), &client)?;
             }
         }
-        Ok(())
+        self.share_cookie_secret(&spec)
     }
 
     /// Returns the paths of the hosts' copies of the exclusions.

@@ -121,6 +121,7 @@ impl ClusterFolder {
         folder(&directory.path().join("authority"))?;
         let files = [
             "cluster.toml",
+            super::extras::COOKIE_SECRET,
             CHECKSUMS,
             GENERATION,
             exclusions_file::NAME,

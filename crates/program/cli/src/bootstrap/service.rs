@@ -270,6 +270,13 @@ sticky = "cookie"
 enabled = false
 "#;
 
+pub(super) const ONE_SITE: &str = r#"
+# All clients use the upstreams of one site, and change sites together.
+# Remove this only if your application can run at both sites at once.
+[policy]
+one_site = true
+"#;
+
 const EDUMEET_3: &str = r#"
 # All participants of a room must reach the same instance. The query names the room.
 [[route]]
@@ -289,6 +296,10 @@ sticky = "websocket"
 # Socket.IO answers this probe without the session store. The service's own /health fails when Redis does.
 [health]
 probe = "socket.io"
+
+# `twinsite deploy` gives each instance its config.js, and its share of the media ports 40000 to 49999.
+[media]
+server = "edumeet-3"
 "#;
 
 const EDUMEET_4: &str = r#"

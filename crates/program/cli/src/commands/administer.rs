@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod bootstrap;
+mod caddyfile_arguments;
 pub(crate) mod certificates;
 pub(crate) mod certificates_arguments;
 mod certificates_withdraw;

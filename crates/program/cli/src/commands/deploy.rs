@@ -38,13 +38,14 @@ use crate::error::{CliError, Exit};
 use crate::{format, output};
 use admission::Membership;
 use clap::Args;
-use cluster::Cluster;
+use cluster::{Cluster, Snapshot};
 use host::Host;
 use package::Package;
 use plan::{Activation, HostPlan, PlanOptions};
 use ssh::Connection;
 use std::path::PathBuf;
 use survey::Survey;
+use twinsite_api::v1;
 use twinsite_diagnostics::shell_path;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, Format, NodeName};
@@ -272,7 +273,7 @@ impl<'a> Deployment<'a> {
         }
 
         let now = self.cluster.snapshot().ok();
-        if let Some(until) = now.and_then(|now| now.health.format_held_until_ms) {
+        if let Some(until) = now.as_ref().and_then(|now| now.health.format_held_until_ms) {
             output::line(&format!(
                 "You can go back with the previous package until {}. `twinsite upgrade finish` \
                  ends that earlier.",
@@ -281,7 +282,45 @@ impl<'a> Deployment<'a> {
         }
 
         output::escaped(&health?)?;
+        if let Some(now) = now.filter(Snapshot::awaits_start) {
+            self.print_how_to_start(&now)?;
+        }
         Ok(Exit::Done)
+    }
+
+    /// Names the upstreams that the operator still has to start, with the command for an instance.
+    fn print_how_to_start(&self, now: &Snapshot) -> Result<(), CliError> {
+        let has_instances = !self.spec.instances().is_empty();
+        output::line(if has_instances {
+            "\nNext, build edumeet in /opt/meeting/server on each host, and start it:\n"
+        } else {
+            "\nNext, start your service:\n"
+        })?;
+
+        let upstreams = now.state.upstreams.iter();
+        for upstream in upstreams.filter(|it| it.verdict() == v1::Verdict::Unhealthy) {
+            let name = &upstream.name;
+            let is_its_host = |node: &&NodeSpec| {
+                let instances = self.spec.instances_at(node);
+                instances.iter().any(|it| it.name.as_str() == name)
+            };
+            let hosts = self.spec.nodes.iter().filter(is_its_host);
+            let hosts: Vec<_> = hosts.map(|node| node.name.as_str()).collect();
+
+            output::escaped(&if hosts.is_empty() {
+                format!("  {name} at {}", upstream.address)
+            } else {
+                let hosts = hosts.join(" or ");
+                format!("  on {hosts}: systemctl enable --now meeting-{name}")
+            })?;
+        }
+
+        let client = self.folder.admin().as_deref().map(shell_path);
+        let option = client.map(|file| format!(" --client {file}"));
+        output::line(&format!(
+            "\nThen `twinsite status{}` shows GOOD.",
+            option.unwrap_or_default()
+        ))
     }
 }
 

@@ -22,7 +22,15 @@ impl FromStr for TsigKey {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let [algorithm, name, secret] = from_statements(text)
+        let words = words(text);
+        let secrets = words.iter().filter(|word| SECRET_KEYWORDS.contains(word));
+        if secrets.count() > 1 {
+            return Err(
+                "the file has several TSIG keys; keep only the one for this zone".to_owned(),
+            );
+        }
+
+        let [algorithm, name, secret] = from_statements(&words)
             .or_else(|| from_one_line(text))
             .ok_or_else(|| format!("the file has no TSIG key; {FORMATS}"))?;
 
@@ -55,18 +63,24 @@ impl FromStr for TsigKey {
     }
 }
 
-/// Returns algorithm, name and secret of the first key in BIND's or Knot's configuration.
-fn from_statements(text: &str) -> Option<[&str; 3]> {
+/// The word before a key's secret, in BIND's and in Knot's configuration.
+const SECRET_KEYWORDS: [&str; 2] = ["secret", "secret:"];
+
+/// Returns the words of BIND's or Knot's configuration, without its comments.
+fn words(text: &str) -> Vec<&str> {
     let is_separator = |c: char| c.is_whitespace() || "\"';{}\u{feff}".contains(c);
     let lines = text
         .lines()
         .map(|line| line.trim_start_matches('\u{feff}').trim_start());
-    let words: Vec<_> = lines
+    lines
         .filter(|line| !line.starts_with('#') && !line.starts_with("//"))
         .flat_map(|line| line.split(is_separator))
         .filter(|word| !word.is_empty())
-        .collect();
+        .collect()
+}
 
+/// Returns algorithm, name and secret of the key in such a configuration.
+fn from_statements<'a>(words: &[&'a str]) -> Option<[&'a str; 3]> {
     let value_after = |keywords: [&str; 2]| {
         let mut pairs = words.windows(2);
         pairs
@@ -76,7 +90,7 @@ fn from_statements(text: &str) -> Option<[&str; 3]> {
     Some([
         value_after(["algorithm", "algorithm:"])?,
         value_after(["key", "id:"])?,
-        value_after(["secret", "secret:"])?,
+        value_after(SECRET_KEYWORDS)?,
     ])
 }
 
@@ -85,6 +99,7 @@ fn from_one_line(text: &str) -> Option<[&str; 3]> {
     let parts: Vec<_> = text
         .trim_start_matches('\u{feff}')
         .trim()
+        .trim_matches(['"', '\''])
         .split(':')
         .collect();
     parts.try_into().ok()

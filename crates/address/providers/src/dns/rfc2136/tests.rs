@@ -226,6 +226,11 @@ fn the_error_of_a_key_file_never_quotes_it() {
         ("hmac-md5:twinsite:c2VjcmV0", "algorithm is not supported"),
         ("hmac-sha256:twinsite:c2VjcmV0!", "not Base64"),
         ("hmac-sha256:c2VjcmV0=:twinsite", "no domain name"),
+        ("\"hmac-sha256:twinsite:c2VjcmV0!\"", "not Base64"),
+        (
+            "key a { secret c2VjcmV0; }; key b { secret c2VjcmV0; };",
+            "several",
+        ),
     ] {
         let why = text.parse::<TsigKey>().err().unwrap();
         assert!(why.contains(cause) && !why.contains("c2Vj"), "{why}");

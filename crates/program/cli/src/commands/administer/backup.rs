@@ -111,7 +111,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
         "cluster {} starts again in generation {generation}.\n",
         spec.cluster
     ))?;
-    output::line("Every host must have an empty /var/lib/twinsite. Then:\n")?;
+    output::line("Every host must have an empty /var/lib/twinsite.\n")?;
     print_next_steps(&folder, spec, &restored.files)?;
     Ok(Exit::Done)
 }

@@ -1,12 +1,14 @@
 //! `twinsite init`, `invite`, `join` and `credentials issue`: creates a cluster and adds hosts and
 //! users to it.
 
+use super::caddyfile_arguments::CaddyfileArguments;
 use super::certificates_arguments::CertifyArguments;
 use super::folder_sync::{folder_client, sync_folder};
-use super::name_arguments::NameArguments;
+use super::name_arguments::{KEY_BYTES_MAX, NameArguments};
 use crate::bootstrap::{
-    ClusterFolder, FloatingIpDraft, GeneratedFiles, Invitation, InvitationToken, ServiceKind,
-    SiteValues, SpecDraft, accept, keep_copy, mode_of, redis_servers, write_atomically,
+    ClusterFolder, FloatingIpDraft, GeneratedFiles, Invitation, InvitationToken, ProviderAccount,
+    ServiceKind, SiteValues, SpecDraft, accept, keep_copy, mode_of, redis_servers,
+    write_atomically,
 };
 use crate::client_file::ClientFile;
 use crate::commands::arguments::ProfileArgument;
@@ -14,14 +16,16 @@ use crate::commands::arguments::duration;
 use crate::commands::connect::client_file;
 use crate::error::{CliError, Exit};
 use crate::output;
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 use std::fs::{self, DirBuilder};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use twinsite_diagnostics::shell_path;
 use twinsite_model::acme::HostNames;
-use twinsite_model::spec::{ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
+use twinsite_model::spec::{
+    ClusterSpec, FloatingIpSpec, HumanDuration, ProviderKind, ServerName, validate,
+};
 use twinsite_model::{ClusterName, InterfaceName, NodeName, PersonName, Principal};
 use twinsite_node_config::config::{parse_cluster, read_cluster_text, read_stored_cluster};
 
@@ -35,6 +39,8 @@ const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 
 /// `init`.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("servers_of_service").multiple(true)))]
+#[command(group(ArgGroup::new("host_names").multiple(true)))]
 #[command(after_help = "Examples:
   # A web service on a network that the hosts share
   twinsite init --cluster shop --service web \\
@@ -52,6 +58,14 @@ const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
     --instance gra=10.1.0.1:3443 --announce gra=192.0.2.10 \\
     --instance sbg=10.2.0.1:3443 --announce sbg=198.51.100.10 \\
     --floating-ip 203.0.113.10 --interface eth0 --https meet.example.org
+  # edumeet at OVH, with the routes of its Caddyfile
+  twinsite init --caddyfile Caddyfile --managed-redis \\
+    --site gra=192.0.2.10 --site sbg=198.51.100.10 --witness wit=203.0.113.30 \\
+    --instance gra=192.0.2.10:3443 --announce gra=192.0.2.10 \\
+    --instance sbg=198.51.100.10:3443 --announce sbg=198.51.100.10 \\
+    --floating-ip 198.51.100.7 --provider ovh --provider-key-file ovh.conf \\
+    --server gra=ns3000001.ip-203-0-113.eu \\
+    --server sbg=ns3000002.ip-203-0-113.eu
   # Update the folder after you have edited its cluster.toml
   twinsite init --spec meet/cluster.toml
   # A web service at an address that OVH routes
@@ -86,7 +100,11 @@ pub struct InitArguments {
     #[arg(long, value_name = "SITE=IP")]
     pub witness: Option<SiteValues<IpAddr>>,
     /// Servers of your service (upstreams) at a site; repeat for each site
-    #[arg(long = "instance", value_name = "SITE=IP:PORT,...")]
+    #[arg(
+        long = "instance",
+        value_name = "SITE=IP:PORT,...",
+        group = "servers_of_service"
+    )]
     pub instances: Vec<SiteValues<SocketAddr>>,
     /// Media nodes of edumeet 4 at a site; without a working one, the site gets no new rooms
     #[arg(long = "media-node", value_name = "SITE=IP:PORT,...")]
@@ -118,12 +136,16 @@ pub struct InitArguments {
         requires = "floating_ip"
     )]
     pub servers: Vec<SiteValues<ServerName>>,
+    /// File with the credentials for the provider's API: an ovh.conf, or Hetzner's USER:PASSWORD
+    #[arg(long, value_name = "FILE")]
+    pub provider_key_file: Option<PathBuf>,
     /// Serve these host names by HTTPS, with certificates from Let's Encrypt; this accepts its
     /// terms of service
     #[arg(
         long,
         value_name = "HOST,...",
         value_delimiter = ',',
+        group = "host_names",
         requires = "entrance"
     )]
     pub https: Vec<String>,
@@ -133,16 +155,19 @@ pub struct InitArguments {
     pub turn: Option<String>,
     /// Order the certificates at another authority: its directory's URL, or `staging` for Let's
     /// Encrypt's test authority
-    #[arg(long, value_name = "URL", requires = "https")]
+    #[arg(long, value_name = "URL", requires = "host_names")]
     pub acme_directory: Option<String>,
     /// Kind of service, which determines the generated routes and health checks
     #[arg(
         long,
         value_enum,
         default_value_t,
-        requires_ifs = [("edumeet-3", "instances"), ("edumeet-4", "instances"), ("web", "instances")]
+        requires_ifs = [("edumeet-3", "servers_of_service"), ("edumeet-4", "servers_of_service"), ("web", "servers_of_service")]
     )]
     pub service: ServiceKind,
+    /// Let a web service run at both sites at once [default: all clients use one site]
+    #[arg(long, conflicts_with = "spec")]
+    pub active_active: bool,
     /// Redis that stores which instance hosts each room [default: the nodes store this themselves]
     #[arg(long, value_name = "URL")]
     pub redis: Option<String>,
@@ -171,6 +196,8 @@ pub struct InitArguments {
     pub out: Option<PathBuf>,
     #[command(flatten)]
     pub name: NameArguments,
+    #[command(flatten)]
+    pub caddyfile: CaddyfileArguments,
 }
 
 /// Method that moves the floating IP.
@@ -258,13 +285,10 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
 
     let (file, mut text, is_new) = match &arguments.spec {
         Some(file) => (file.clone(), read_cluster_text(file)?, false),
-        None => (
-            folder.spec_file(),
-            draft(arguments)
-                .to_toml()
-                .map_err(|error| CliError::Usage(error.to_string()))?,
-            true,
-        ),
+        None => match drafted_text(arguments)? {
+            Some(text) => (folder.spec_file(), text, true),
+            None => return Ok(Exit::Wrong),
+        },
     };
 
     let mut spec = parse_cluster(&file, &text)?;
@@ -276,7 +300,9 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
     }
     let webhook = arguments.webhook_file.as_deref().map(read_webhook_url);
     let webhook = webhook.transpose()?;
-    let dns_account = arguments.name.account()?;
+    let key_file = arguments.provider_key_file.as_deref();
+    let router_account = key_file.map(|path| read_router_account(path, &spec));
+    let accounts = [router_account.transpose()?, arguments.name.account()?];
 
     let is_first = folder.is_new();
     if !is_first {
@@ -301,8 +327,8 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
     if let Some(url) = &webhook {
         folder.add_webhook(&spec, url)?;
     }
-    if let Some(account) = &dns_account {
-        folder.add_dns_account(&spec, account)?;
+    for account in accounts.iter().flatten() {
+        folder.add_account(&spec, account)?;
     }
 
     if is_first {
@@ -328,6 +354,14 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
              address; set `client_ips` at each [[tcp_route]] that is not public",
         )?;
     }
+    let has_api = |ip: &FloatingIpSpec| ip.is_routed_address() && ip.provider != ProviderKind::Exec;
+    if is_new && key_file.is_none() && spec.floating_ips.iter().any(has_api) {
+        output::line(&format!(
+            "warning: no host can move the floating IP yet; run `twinsite init --spec {} \
+             --provider-key-file FILE`",
+            shell_path(&folder.spec_file())
+        ))?;
+    }
     print_next_steps(&folder, &spec, &founded)?;
     if folder.has_run() {
         output::line(&format!(
@@ -337,6 +371,42 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
         ))?;
     }
     Ok(Exit::Done)
+}
+
+/// Returns the text of a new specification. Returns `None` after it has printed the errors of a
+/// Caddyfile.
+fn drafted_text(arguments: &InitArguments) -> Result<Option<String>, CliError> {
+    if arguments.caddyfile.caddyfile.is_some() {
+        let problem = match arguments.service {
+            ServiceKind::Tcp => Some("--service tcp: the service has no HTTP; omit --caddyfile"),
+            ServiceKind::Edumeet4 if !arguments.instances.is_empty() => Some(
+                "--instance: the Caddyfile of edumeet 4 has several services; name the site of \
+                 each upstream with --upstream-site",
+            ),
+            _ => None,
+        };
+        if let Some(problem) = problem {
+            return Err(CliError::Usage(problem.to_owned()));
+        }
+    }
+
+    let draft = draft(arguments);
+    let text = draft.to_toml();
+    let text = text.map_err(|error| CliError::Usage(error.to_string()))?;
+    arguments.caddyfile.merge_into(text, draft.acme_directory)
+}
+
+/// Reads the credentials of the provider that routes the floating IP.
+fn read_router_account(path: &Path, spec: &ClusterSpec) -> Result<ProviderAccount, CliError> {
+    let wrong = |why| CliError::Usage(format!("--provider-key-file {}: {why}", path.display()));
+    let Some(ip) = spec.floating_ips.iter().find(|ip| ip.is_routed_address()) else {
+        let why = "no provider routes a floating IP; add --provider, or use --dns-key-file for \
+             failover by DNS";
+        return Err(wrong(why.to_owned()));
+    };
+
+    let text = twinsite_diagnostics::read_text(path, KEY_BYTES_MAX)?;
+    ProviderAccount::of_router(ip.provider, &text).map_err(wrong)
 }
 
 /// Reads a webhook's URL. The URL is a secret, so no message repeats it.
@@ -400,6 +470,7 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
         name: arguments.name.draft(),
         redis: arguments.redis.clone(),
         service: arguments.service,
+        is_active_active: arguments.active_active,
         https: arguments.https.clone(),
         turn: arguments.turn.clone(),
         acme_directory: arguments.acme_directory.clone().map(|url| {
@@ -424,57 +495,38 @@ fn merged_by_site<T: Clone>(options: &[SiteValues<T>]) -> Vec<SiteValues<T>> {
     merged
 }
 
-/// Prints a summary and the commands to run next.
+/// Prints a summary and the command to run next.
 pub(super) fn print_next_steps(
     folder: &ClusterFolder,
     spec: &ClusterSpec,
     founded: &GeneratedFiles,
 ) -> Result<(), CliError> {
-    let file = folder.spec_file();
-    let folder = shell_path(&folder.root);
     output::line(&format!(
-        "cluster {}: {} hosts. Review {}, which holds the whole specification.\n\n\
-         Then set up all hosts through SSH:\n\n\
-         \x20 twinsite deploy --folder {folder} --user root --package FILE.deb\n\n\
-         To do that by hand instead, copy each host's files to it; they include its private key:\n",
+        "cluster {}: {} hosts. {} holds the whole specification.",
         spec.cluster,
         founded.hosts.len(),
-        file.display()
-    ))?;
-
-    for (node, files) in &founded.hosts {
-        output::line(&format!("  {}", copy_command(files, node.peer.ip())))?;
-    }
-    output::line(
-        "\n\
-         or let each host generate its own key: run `twinsite invite NODE --listen IP`, then run \
-         the printed command on that host.\n\n\
-         Then, on every host:\n\n\
-         \x20 twinsite check --config /etc/twinsite/node.toml\n\
-         \x20 systemctl enable --now twinsite-guardian twinsite-node\n",
-    )?;
-
-    print_dns_records(spec)?;
-    let Some(client) = founded.client.as_deref().map(shell_path) else {
-        return output::line(&format!(
-            "and on this machine, because every admin is withdrawn:\n\n  twinsite credentials \
-             issue NAME --role admin --folder {folder}"
-        ));
-    };
-
-    output::line(&format!(
-        "and on this machine:\n\n  twinsite status --client {client}"
+        folder.spec_file().display()
     ))?;
     if let Some(acme) = &spec.acme {
         output::line(&format!(
-            "  twinsite certificate list --client {client}\n\n\
-             The cluster orders its HTTPS certificates at {}, and accepts that authority's terms \
+            "The cluster orders its HTTPS certificates at {}, and accepts that authority's terms \
              of service.",
             acme.directory
         ))?;
     }
+    print_dns_records(spec)?;
 
-    Ok(())
+    let folder = shell_path(&folder.root);
+    if founded.client.is_none() {
+        output::line(&format!(
+            "\nEvery admin is withdrawn, so first run:\n\n  twinsite credentials issue NAME --role \
+             admin --folder {folder}"
+        ))?;
+    }
+    output::line(&format!(
+        "\nNext, set up all hosts through SSH:\n\n  twinsite deploy --folder {folder} --user root \
+         --package FILE.deb"
+    ))
 }
 
 /// Prints the records of a service with two entrances. Clients find the second one only through
@@ -507,7 +559,11 @@ fn print_dns_records(spec: &ClusterSpec) -> Result<(), CliError> {
     if records.is_empty() {
         Ok(())
     } else {
-        output::line(&format!("in your DNS zone:\n\n{}", records.concat()))
+        let records = records.concat();
+        output::line(&format!(
+            "\nWrite into your DNS zone:\n\n{}",
+            records.trim_end()
+        ))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The options of `init` for failover by DNS.
 
-use crate::bootstrap::{DnsAccount, NameDraft, SiteValues};
+use crate::bootstrap::{NameDraft, ProviderAccount, SiteValues};
 use crate::error::CliError;
 use clap::{Args, ValueEnum};
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use twinsite_model::spec::ProviderKind;
 
 /// Maximum size of the file with the credentials.
-const KEY_BYTES_MAX: usize = 4_096;
+pub(super) const KEY_BYTES_MAX: usize = 65_536;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Failover by DNS")]
@@ -76,7 +76,7 @@ impl NameArguments {
     }
 
     /// Reads the credentials, if the options name any.
-    pub(super) fn account(&self) -> Result<Option<DnsAccount>, CliError> {
+    pub(super) fn account(&self) -> Result<Option<ProviderAccount>, CliError> {
         let service = self.provider().and_then(ProviderKind::dns_service);
         let (Some(service), Some(path)) = (service, &self.dns_key_file) else {
             return Ok(None);
@@ -87,7 +87,7 @@ impl NameArguments {
         }
 
         let text = twinsite_diagnostics::read_text(path, KEY_BYTES_MAX)?;
-        let account = DnsAccount::parse(service, &text, self.dns_server.as_deref());
+        let account = ProviderAccount::of_dns(service, &text, self.dns_server.as_deref());
         let with_path = |why| CliError::Usage(format!("--dns-key-file {}: {why}", path.display()));
         account.map(Some).map_err(with_path)
     }

@@ -142,8 +142,8 @@ impl<'a> Cluster<'a> {
             .is_ok_and(|now| now.severity() == v1::Severity::Warning)
     }
 
-    /// Waits for a good headline, or also for a warning, and until the `deployed` nodes report.
-    /// Returns the headline with its severity.
+    /// Waits for a good headline, or also for a warning, and until the `deployed` nodes report. A
+    /// new cluster's upstreams need not run yet. Returns the headline with its severity.
     pub(super) fn wait_until_good(
         &self,
         deployed: &[Connection],
@@ -159,7 +159,7 @@ impl<'a> Cluster<'a> {
 
         let not_good = |now: &Snapshot| match now.severity() {
             v1::Severity::Good => None,
-            v1::Severity::Warning if accepts_warning => {
+            v1::Severity::Warning if accepts_warning || now.awaits_start() => {
                 let silence = deployed.iter().find_map(|host| now.silence_of(&host.node));
                 silence.map(|why| why + ".")
             }
@@ -237,9 +237,15 @@ impl Snapshot {
         headline.map_or(v1::Severity::Unknown, v1::Headline::severity)
     }
 
+    /// Whether the cluster lacks only upstreams that have never been started.
+    pub(super) fn awaits_start(&self) -> bool {
+        matches!(&self.health.problems[..], [only] if only.awaits_start)
+    }
+
     /// Returns the worst problem with its remedy, or else the headline.
     fn summary(&self) -> String {
-        match (self.health.problems.first(), &self.health.headline) {
+        let mut problems = self.health.problems.iter();
+        match (problems.find(|it| !it.awaits_start), &self.health.headline) {
             (Some(problem), _) => format!("{}. {}", problem.title, problem.remedy),
             (None, Some(headline)) => format!("{}.", headline.text),
             (None, None) => "its health is unknown.".to_owned(),

@@ -9,11 +9,7 @@ use super::wanted::FileKind;
 use crate::output;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use std::fs::File;
-use std::time::Duration;
 use twinsite_model::NodeName;
-
-/// Time after an upgrade for which the cluster keeps its format.
-const FORMAT_HOLD: Duration = Duration::from_hours(7 * 24);
 
 pub(super) struct Host<'a> {
     pub(super) connection: &'a Connection,
@@ -67,14 +63,7 @@ impl Host<'_> {
             self.show(&format!("installing twinsite {}", package.version));
             let file = File::open(&package.path).map_err(|error| error.to_string())?;
             self.connection.upload(file)?;
-            self.change(|script| {
-                // The hold comes first, because a reboot would start the installed version.
-                if plan.holds_format {
-                    let seconds = FORMAT_HOLD.as_secs().to_string();
-                    script.call("hold_format", &[&package.version, &seconds]);
-                }
-                script.call("install_package", &[&package.checksum]);
-            })?;
+            self.change(|script| script.call("install_package", &[&package.checksum]))?;
         }
         Ok(())
     }
@@ -85,10 +74,15 @@ impl Host<'_> {
             self.show("copying files");
         }
 
+        let changes = |kind| plan.files.iter().any(|change| change.file.kind() == kind);
+
         // After an interruption, a file may have either version.
         let receipts = [plan.former_receipts.join(" "), plan.receipts.join(" ")].join(" ");
         self.change(|script| {
             script.call("record", &["files", &receipts]);
+            if changes(FileKind::InstanceConfig) {
+                script.call("add_meeting_user", &[]);
+            }
             for change in &plan.files {
                 let path = change.file.path();
                 if change.is_overwrite {
@@ -98,6 +92,9 @@ impl Host<'_> {
                 let (mode, group) = change.file.access();
                 let content = BASE64_STANDARD.encode(&change.file.content);
                 script.call("put_file", &[&path, mode, group, &content]);
+            }
+            if changes(FileKind::InstanceUnit) {
+                script.call("read_units", &[]);
             }
         })
     }

@@ -146,11 +146,6 @@ survey_interface() {
 	[ -e "/sys/class/net/$1" ] || ip link show dev "$1" >/dev/null 2>&1 || echo "lacks-interface $1"
 }
 
-# survey_source ADDRESS: prints the address from which this host reaches that one.
-survey_source() {
-	ip route get "$1" 2>/dev/null | sed -n 's/.* src \([^ ]*\).*/source \1/p'
-}
-
 # survey_redis ADDRESS PORT: reports a server there whose reply is not that of a Redis.
 survey_redis() {
 	first=$(timeout 2 bash -c 'exec 3<>"/dev/tcp/$0/$1"; printf "PING\r\n\r\n" >&3; head -c 1 <&3' "$1" "$2" 2>/dev/null) || true
@@ -200,11 +195,6 @@ install_dependencies() {
 	apt_install "$@"
 }
 
-# hold_format VERSION SECONDS: makes that version keep the cluster's format for this time.
-hold_format() {
-	echo "$1 $(($(date +%s) + $2))" | write /etc/twinsite/format-hold 640 twinsite
-}
-
 # install_package CHECKSUM
 install_package() {
 	[ "$(checksum <"$state/package.deb")" = "$1" ] || fail "the package arrived damaged"
@@ -220,6 +210,15 @@ put_file() {
 	rm -f "$copy"
 	[ ! -e "$1" ] || cp --archive "$1" "$copy"
 	printf %s "$4" | base64 --decode | write "$1" "$2" "$3"
+}
+
+# The meeting instances run as this user. Its group may read their config.js, which has the cookie secret.
+add_meeting_user() {
+	quietly systemd-sysusers --inline 'u meeting - "meeting server" /opt/meeting'
+}
+
+read_units() {
+	quietly systemctl daemon-reload
 }
 
 # keep_copy PATH: keeps a file that was changed on this host. Earlier copies get numbers.

@@ -3,7 +3,6 @@
 
 use super::survey::{NODE, Survey};
 use super::wanted::NetworkNeeds;
-use std::net::IpAddr;
 
 /// Returns the first obstacle on the host itself, with its remedy.
 pub(super) fn on_host(needs: &NetworkNeeds, survey: &Survey) -> Option<String> {
@@ -74,13 +73,6 @@ fn includes(list: &str, port: u16) -> bool {
     protocol == "tcp" && ranges.split(',').any(has_port)
 }
 
-/// Returns a source address of this host that twinsite's firewall on the other hosts would drop.
-pub(super) fn unknown_source(needs: &NetworkNeeds, survey: &Survey) -> Option<IpAddr> {
-    let sources = survey.values("source");
-    let mut sources = sources.iter().filter_map(|source| source.parse().ok());
-    sources.find(|source| !needs.node_addresses.contains(source))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -93,8 +85,6 @@ mod tests {
                 .into(),
             interfaces: vec!["eth0".to_owned()],
             incoming_ports: [80, 7_100].into(),
-            node_addresses: [IpAddr::from([10, 1, 0, 1])].into(),
-            other_nodes: Vec::new(),
             redis: None,
         }
     }
@@ -137,13 +127,6 @@ mod tests {
         let obstacle = blocked("22 80/udp 7100/tcp 8080").unwrap();
         assert!(obstacle.contains("`ufw allow 80/tcp`"), "{obstacle}");
         assert_eq!(in_other_firewall(&needs(), &survey("")), None);
-    }
-
-    #[test]
-    fn a_source_that_is_no_node_address_is_found() {
-        let source = |facts| unknown_source(&needs(), &survey(facts));
-        assert_eq!(source("source 10.1.0.1"), None);
-        assert_eq!(source("source 10.1.0.1 10.1.0.9"), "10.1.0.9".parse().ok());
     }
 
     proptest! {

@@ -78,9 +78,6 @@ pub(super) struct HostPlan {
     /// Debian's packages that the host lacks.
     pub(super) dependencies: Vec<&'static str>,
     pub(super) package: Option<Package>,
-    /// Whether the package is another version for a member. The cluster then keeps its format for
-    /// a while, so that the operator can go back.
-    pub(super) holds_format: bool,
     pub(super) files: Vec<FileChange>,
     /// The receipts of the folder's files, and of the versions that the host may have meanwhile.
     pub(super) receipts: Vec<String>,
@@ -140,21 +137,6 @@ impl HostPlan {
         if checks_firewalls {
             let blocked = obstacles::in_other_firewall(&wanted.network, survey);
             found.extend(blocked.map(|why| why + ", or add --no-firewall"));
-
-            // The operator's own rules may admit the address.
-            let has_own_rules = wanted
-                .files
-                .iter()
-                .any(|it| it.kind() == FileKind::Firewall);
-            let source = obstacles::unknown_source(&wanted.network, survey);
-            if let Some(source) = source.filter(|_| !has_own_rules && !survey.has_joined()) {
-                let set = if source.is_ipv4() { "nodes4" } else { "nodes6" };
-                found.push(format!(
-                    "the host reaches other nodes from {source}, which their firewall would drop; \
-                     make that its `peer` address, or write `add element inet twinsite_host {set} \
-                     {{ {source} }}` into firewall.nft in the folder of every host"
-                ));
-            }
         }
 
         if !survey.has_joined() && !found.is_empty() {
@@ -210,7 +192,6 @@ impl HostPlan {
             && survey.lists("recorded-package", &package.checksum);
         if !is_installed {
             self.package = Some(package.clone());
-            self.holds_format = survey.has_joined() && installed != Some(&package.version);
             self.require(Activation::Reload);
         }
         Ok(())
@@ -226,6 +207,13 @@ impl HostPlan {
                 || survey.lists(&config.key(), &config.checksum());
             let exists = survey.value(&config.key()).is_some() || survey.is_listening(port);
             self.manages_redis = is_ours || !exists;
+            if self.manages_redis && wanted.may_hold_locks && evicts_locks_first(config) {
+                self.notes.push(format!(
+                    "a full Redis would delete locks and jobs first; write `maxmemory-policy \
+                     noeviction` into the folder's {}, or `allkeys-lru` for a pure cache",
+                    config.name
+                ));
+            }
             if !self.manages_redis {
                 self.notes.push(format!(
                     "the Redis at port {port} was set up by hand, and stays as it is"
@@ -313,7 +301,11 @@ impl HostPlan {
         let only_ends_founding = kind == FileKind::Settings && survey.lists("settings", &checksum);
 
         // The folder may be an old copy, with a revoked secret.
-        let goes_back = was_replaced && kind != FileKind::Generated && !only_ends_founding;
+        let follows_spec = matches!(
+            kind,
+            FileKind::Generated | FileKind::InstanceConfig | FileKind::InstanceUnit
+        );
+        let goes_back = was_replaced && !follows_spec && !only_ends_founding;
         if goes_back && !overwrites {
             return Err(format!(
                 "the folder has a version of {path} that the host has replaced; use the newest \
@@ -350,11 +342,19 @@ impl HostPlan {
             FileKind::Generated
             | FileKind::ServerCertificate
             | FileKind::Firewall
+            | FileKind::CookieSecret
+            | FileKind::InstanceConfig
+            | FileKind::InstanceUnit
             | FileKind::RedisConfig => Activation::None,
             FileKind::Identity => Activation::Certificate,
             FileKind::Settings | FileKind::Other => Activation::Reload,
             FileKind::Secret | FileKind::RedisPassword => Activation::Restart,
         });
+        if let (Some(instance), Some(_)) = (file.configured_instance(), present) {
+            self.notes.push(format!(
+                "{instance} reads its new config.js at its next start; drain it, and restart it"
+            ));
+        }
         self.files.push(FileChange { file, is_overwrite });
         Ok(())
     }
@@ -457,6 +457,15 @@ impl HostPlan {
         }
         text
     }
+}
+
+/// Whether a full Redis with this configuration deletes the keys that expire next.
+fn evicts_locks_first(config: &WantedFile) -> bool {
+    let text = String::from_utf8_lossy(&config.content);
+    let mut policies = text
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("maxmemory-policy"));
+    policies.next_back().map(str::trim) == Some("volatile-ttl")
 }
 
 /// Refuses a package that may not read the cluster's data.

@@ -29,9 +29,6 @@ impl Survey {
         for interface in &wanted.network.interfaces {
             script.call("survey_interface", &[interface]);
         }
-        for address in &wanted.network.other_nodes {
-            script.call("survey_source", &[&address.to_string()]);
-        }
         if let Some(redis) = wanted.network.redis {
             let (ip, port) = (redis.ip().to_string(), redis.port().to_string());
             script.call("survey_redis", &[&ip, &port]);

@@ -47,6 +47,7 @@ fn plan_with(
         may_found: false,
         redis_port: Some(6_380),
         endpoint_port: None,
+        may_hold_locks: true,
         network: NetworkNeeds::default(),
     };
     HostPlan::new(wanted, &survey, options)
@@ -54,6 +55,29 @@ fn plan_with(
 
 fn plan(name: &str, versions: [&str; 3], facts: &str) -> HostPlan {
     plan_with(name, versions, facts, OPTIONS).unwrap()
+}
+
+#[test]
+fn a_new_config_js_restarts_nothing_and_names_its_instance() {
+    let plan = plan("instances/gra-meet-1/config.js", ["old", "old", "new"], "");
+    assert_eq!(plan.activation, Activation::None);
+    assert_eq!(
+        plan.files[0].file.path(),
+        "/etc/meeting/gra-meet-1/config.js"
+    );
+    assert!(plan.notes[0].starts_with("gra-meet-1 reads its new"));
+}
+
+#[test]
+fn a_redis_that_would_evict_locks_is_named_and_left_unchanged() {
+    let with = |policy: &str| {
+        let text = format!("# maxmemory-policy volatile-ttl\nmaxmemory-policy {policy}\r\n");
+        plan("redis-twinsite.conf", [&text; 3], "")
+    };
+
+    let evicting = with("volatile-ttl");
+    assert!(evicting.is_empty() && evicting.notes[0].contains("noeviction"));
+    assert_eq!(with("noeviction").notes, [""; 0]);
 }
 
 #[test]
@@ -172,7 +196,12 @@ fn an_older_package_returns_only_while_it_reads_the_format() {
         plan_with("node.toml", ["same"; 3], facts, options)
     };
 
-    assert!(plan(Some(18), "newer-than 0.18.0").unwrap().holds_format);
+    assert!(
+        plan(Some(18), "newer-than 0.18.0")
+            .unwrap()
+            .package
+            .is_some()
+    );
     assert!(plan(None, "newer-than 0.18.0").is_err());
     let refusal = plan(Some(19), "").err().unwrap();
     assert!(refusal.contains("reads format 18 at most"), "{refusal}");

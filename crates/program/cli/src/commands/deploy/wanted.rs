@@ -1,10 +1,11 @@
 //! The files and services that the cluster's folder gives a host.
 
-use crate::bootstrap::{ClusterFolder, REDIS_CONFIG};
+use crate::bootstrap::{ClusterFolder, HOST_COOKIE_SECRET, REDIS_CONFIG, holds_only_logins};
+use crate::commands::render::{deployed_config_js, instance_files};
 use aws_lc_rs::digest::{SHA256, digest};
 use std::collections::BTreeSet;
 use std::fmt::Write;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::{fs, io};
@@ -14,6 +15,9 @@ use twinsite_node_config::{exclusions_file, firewall, founding};
 
 /// Maximum size of a file, in bytes.
 const FILE_BYTES_MAX: usize = 16 << 20;
+
+/// The folder in the names of the instances' files. `deploy` renders them, so no folder has them.
+const INSTANCES: &str = "instances/";
 
 /// The use of a file, which decides how a running host takes up a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +35,12 @@ pub(super) enum FileKind {
     Firewall,
     /// A certificate for clients. The node notices its change.
     ServerCertificate,
+    /// Only `render config-js` reads it.
+    CookieSecret,
+    /// The `config.js` of a meeting instance, which has the cookie secret.
+    InstanceConfig,
+    /// The systemd unit of a meeting instance.
+    InstanceUnit,
     Other,
 }
 
@@ -49,6 +59,8 @@ pub(super) struct WantedHost {
     pub(super) redis_port: Option<u16>,
     /// The port of the Redis endpoint on this host.
     pub(super) endpoint_port: Option<u16>,
+    /// Whether the managed Redis may hold more than the logins of edumeet 3.
+    pub(super) may_hold_locks: bool,
     pub(super) network: NetworkNeeds,
 }
 
@@ -61,9 +73,6 @@ pub(super) struct NetworkNeeds {
     pub(super) interfaces: Vec<String>,
     /// The TCP ports at which other nodes or clients must reach the host.
     pub(super) incoming_ports: BTreeSet<u16>,
-    /// The source addresses that twinsite's firewall admits.
-    pub(super) node_addresses: BTreeSet<IpAddr>,
-    pub(super) other_nodes: Vec<IpAddr>,
     /// The address of the managed Redis server on this host.
     pub(super) redis: Option<SocketAddr>,
 }
@@ -83,18 +92,15 @@ impl NetworkNeeds {
         incoming_ports.extend(spec.redis_server(me.id).map(|redis| redis.address.port()));
 
         // The other site uses this host's upstreams. twinsite's firewall keeps strangers out.
-        let rules = firewall::HostRules::of_node(spec, me, None);
+        let rules = firewall::HostRules::of_node(spec, me, &firewall::HostFacts::default());
         let upstream_ports = spec.upstreams.iter().filter_map(firewall::upstream_port);
         incoming_ports.extend(upstream_ports.filter(|port| rules.restricts(*port)));
 
         let interfaces = ips.filter_map(|ip| node.interface(ip).or(node.permanent_interface(ip)));
-        let others = spec.nodes.iter().filter(|other| other.id != me.id);
         Self {
             listeners,
             interfaces: interfaces.map(|name| name.to_string()).collect(),
             incoming_ports,
-            node_addresses: firewall::node_addresses(spec),
-            other_nodes: others.map(|other| other.peer.ip()).collect(),
             redis: spec.redis_server(me.id).map(|server| server.address),
         }
     }
@@ -116,6 +122,7 @@ impl WantedHost {
         let loaded = loaded.map_err(|error| folder.with_real_paths(&error.to_string()))?;
         let mut files = Vec::new();
         read_files(&home, &home, &mut files).map_err(|error| folder.with_real_paths(&error))?;
+        add_instance_files(&loaded, &mut files).map_err(|error| folder.with_real_paths(&error))?;
         files.sort_by(|one, other| one.name.cmp(&other.name));
 
         // A relative data directory lies beside `node.toml`.
@@ -125,12 +132,29 @@ impl WantedHost {
         Ok(Self {
             files,
             network: NetworkNeeds::of(&loaded),
+            may_hold_locks: !holds_only_logins(&loaded.spec) && loaded.node.instances.is_empty(),
             data_directory: data.to_string_lossy().into_owned(),
             may_found: loaded.node.bootstrap,
             redis_port: redis.map(|server| server.address.port()),
             endpoint_port: loaded.node.redis.map(|endpoint| endpoint.listen.port()),
         })
     }
+}
+
+fn add_instance_files(host: &HostConfig, files: &mut Vec<WantedFile>) -> Result<(), String> {
+    for instance in instance_files(host).map_err(|error| error.to_string())? {
+        let name = instance.name;
+        let texts = [
+            (format!("{name}/config.js"), instance.config_js),
+            (format!("meeting-{name}.service"), instance.unit),
+        ];
+        files.extend(texts.map(|(file, text)| WantedFile {
+            name: format!("{INSTANCES}{file}"),
+            content: text.into_bytes(),
+            is_executable: false,
+        }));
+    }
+    Ok(())
 }
 
 fn read_files(home: &Path, directory: &Path, files: &mut Vec<WantedFile>) -> Result<(), String> {
@@ -180,14 +204,37 @@ impl WantedFile {
             "credentials/redis.password" => FileKind::RedisPassword,
             REDIS_CONFIG => FileKind::RedisConfig,
             firewall::ADDITIONS_FILE => FileKind::Firewall,
+            HOST_COOKIE_SECRET => FileKind::CookieSecret,
+            _ if self.configured_instance().is_some() => FileKind::InstanceConfig,
+            _ if self.unit_name().is_some() => FileKind::InstanceUnit,
             name if name.starts_with("credentials/") => FileKind::Secret,
             name if name.starts_with("tls/") => FileKind::ServerCertificate,
             _ => FileKind::Other,
         }
     }
 
+    /// Returns the instance whose `config.js` this is.
+    pub(super) fn configured_instance(&self) -> Option<&str> {
+        self.name
+            .strip_prefix(INSTANCES)?
+            .strip_suffix("/config.js")
+    }
+
+    fn unit_name(&self) -> Option<&str> {
+        let name = self.name.strip_prefix(INSTANCES)?;
+        name.ends_with(".service").then_some(name)
+    }
+
     /// Returns the path on the host.
     pub(super) fn path(&self) -> String {
+        if let Some(instance) = self.configured_instance() {
+            return deployed_config_js(&instance);
+        }
+        // An operator's unit of the same name, in /etc/systemd/system, wins over this one.
+        if let Some(unit) = self.unit_name() {
+            return format!("/usr/local/lib/systemd/system/{unit}");
+        }
+
         match self.kind() {
             FileKind::RedisConfig => format!("/etc/redis/{}", self.name),
             _ => format!("/etc/twinsite/{}", self.name),
@@ -197,7 +244,12 @@ impl WantedFile {
     /// Returns the mode and the group on the host.
     pub(super) fn access(&self) -> (&'static str, &'static str) {
         match self.kind() {
-            FileKind::Identity | FileKind::Secret | FileKind::RedisPassword => ("600", "root"),
+            FileKind::Identity
+            | FileKind::Secret
+            | FileKind::RedisPassword
+            | FileKind::CookieSecret => ("600", "root"),
+            FileKind::InstanceConfig => ("640", "meeting"),
+            FileKind::InstanceUnit => ("644", "root"),
             FileKind::RedisConfig => ("640", "redis"),
             _ if self.is_executable => ("750", "twinsite"),
             _ => ("640", "twinsite"),
