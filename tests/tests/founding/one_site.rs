@@ -119,7 +119,8 @@ impl Browser {
         let (_, head) = self.request("/page", "Connection: close\r\n")?;
         let header = |name| head.lines().find_map(|line| line.strip_prefix(name));
         if let Some(cookie) = header("set-cookie: ") {
-            self.cookie = cookie.split(';').next().unwrap().to_owned();
+            let pair = cookie.split(';').next().unwrap();
+            pair.clone_into(&mut self.cookie);
         }
         let of_page = header("site: ").unwrap_or_default().to_owned();
 

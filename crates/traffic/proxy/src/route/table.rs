@@ -263,7 +263,7 @@ pub(crate) struct Route {
     /// The way to undo each of the `rewrites`.
     undos: Vec<Undo>,
     /// The index of a closed route whose pages an opaque rewrite of this route may reach.
-    route_at_risk: Option<usize>,
+    closing_at_risk: Option<usize>,
     pub(crate) files: Option<Arc<FileServer>>,
     pub(crate) basic_auth: Option<BasicAuth>,
     pub(crate) error_pages: Vec<ErrorPageSpec>,
@@ -494,7 +494,7 @@ impl Route {
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
             undos: Undo::of_all(&rewrites),
             rewrites,
-            route_at_risk: None,
+            closing_at_risk: None,
             files: spec
                 .files
                 .as_ref()

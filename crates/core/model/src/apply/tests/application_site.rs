@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use crate::samples::spec_with_one_site;
-use crate::{ClusterSpec, Command, Format};
+use crate::{ClusterSpec, Command, Format, SiteName};
 
 fn apply(edit: impl FnOnce(&mut ClusterSpec)) -> Command {
     let mut spec = spec_with_one_site();
@@ -12,7 +12,7 @@ fn apply(edit: impl FnOnce(&mut ClusterSpec)) -> Command {
 
 fn site(cluster: &Cluster) -> Option<&str> {
     let site = cluster.state.application_site.as_ref();
-    site.map(|site| site.as_str())
+    site.map(SiteName::as_str)
 }
 
 #[test]

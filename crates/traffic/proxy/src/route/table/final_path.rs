@@ -27,8 +27,8 @@ impl RoutingTable {
         let page = page(&own.rewrites, input).filter(|page| page.path() != input.uri.path())?;
 
         // Only a specification that an older version has accepted has such a rewrite.
-        if own.route_at_risk.is_some() {
-            return own.route_at_risk;
+        if own.closing_at_risk.is_some() {
+            return own.closing_at_risk;
         }
 
         // The rewrites may need the groups of `path_regex`, which the tests below overwrite.

@@ -207,7 +207,7 @@ impl RoutingTable {
 
         let stats_of = |name: &RouteName| stats.routes.of(name.as_str(), stats.cores);
         let route = |(index, of): (usize, &RouteSpec)| Route {
-            route_at_risk: spec.route_at_risk_from(index),
+            closing_at_risk: spec.route_at_risk_from(index),
             ..Route::new(
                 of,
                 selection(&of.upstreams, of.balance, of.all_sites),
