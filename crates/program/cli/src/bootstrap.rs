@@ -45,7 +45,9 @@ pub(crate) use copies::keep_copy;
 pub(crate) use draft::{FloatingIpDraft, NameDraft, SiteValues, SpecDraft};
 pub(crate) use error::ClusterFolderError;
 pub(crate) use error::InvitationError;
-pub(crate) use extras::{HOST_COOKIE_SECRET, REDIS_CONFIG, holds_only_logins, redis_servers};
+pub(crate) use extras::{
+    COOKIE_SECRET, HOST_COOKIE_SECRET, REDIS_CONFIG, holds_only_logins, redis_servers,
+};
 pub(crate) use folder::{ClusterFolder, GeneratedFiles, default_folder, text_of};
 pub(crate) use inheritance::mode_of;
 pub(crate) use invitation::{Invitation, InvitationToken, accept};

@@ -5,6 +5,7 @@ use serde_json::Value;
 use std::fs;
 use std::process::Command;
 use tempfile::TempDir;
+use twinsite_model::spec::from_toml;
 use twinsite_tests::{CommandOutput, program, require, run_command};
 
 const CADDYFILE: &str = include_str!("../../../../deploy/example/meeting.Caddyfile");
@@ -96,6 +97,10 @@ fn all_instances_use_the_folders_cookie_secret() {
     assert!(generated.len() > 32);
     assert_eq!(secrets(), [generated.trim(); 2]);
 
+    // For an instance on a host without a node.
+    let elsewhere = desk.run("render config-js gra-meet-1 --cluster meet/cluster.toml");
+    assert!(elsewhere.out.contains(generated.trim()));
+
     desk.write("meet/cookie.secret", "\u{feff}our \"own\"\r\n");
     desk.run("init --spec meet/cluster.toml");
     assert_eq!(secrets(), ["our \"own\""; 2]);
@@ -131,6 +136,34 @@ fn the_meeting_services_caddyfile_needs_no_decision() {
         output.out,
         desk.read("meet/cluster.toml")
     ));
+}
+
+#[test]
+fn another_service_of_the_caddyfile_is_not_treated_as_edumeet() {
+    let (desk, _) = Desk::new(ANNOUNCE);
+    let text =
+        "meet.example.org {\nreverse_proxy :3443\n}\nwiki.example.org {\nreverse_proxy wiki:80\n}";
+    desk.write("Two", text);
+    let options = "--out two --caddyfile Two --upstream-site wiki:80=gra";
+    desk.run(&format!("{INIT} {ANNOUNCE} {options}"));
+
+    let spec = from_toml(&desk.read("two/cluster.toml")).unwrap();
+    let probes = spec.upstreams.iter().map(|upstream| {
+        let probe = spec.health.probe_with(&upstream.probe_overrides());
+        format!("{} {}", upstream.name, probe.path())
+    });
+    assert_eq!(
+        probes.collect::<Vec<_>>(),
+        [
+            "gra-meet-1 /socket.io/socket.io.js",
+            "sbg-meet-1 /socket.io/socket.io.js",
+            "wiki /health"
+        ]
+    );
+    assert_eq!(spec.instances().len(), 2);
+
+    let redis = desk.read("two/hosts/gra-1/redis-twinsite.conf");
+    assert!(redis.contains("\nmaxmemory-policy noeviction\n"));
 }
 
 #[test]

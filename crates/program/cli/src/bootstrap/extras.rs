@@ -15,7 +15,7 @@ const REDIS_EXAMPLE: &str = include_str!("../../../../../deploy/example/redis-tw
 const REDIS_PASSWORD: &str = "credentials/redis.password";
 const REDIS_PORT: u16 = 6_380;
 /// The secret with which all instances sign their cookies, in the cluster's folder.
-pub(super) const COOKIE_SECRET: &str = "cookie.secret";
+pub(crate) const COOKIE_SECRET: &str = "cookie.secret";
 /// Its copy in a host's folder.
 pub(crate) const HOST_COOKIE_SECRET: &str = "credentials/cookie.secret";
 const WEBHOOK: &str = "credentials/webhook";

@@ -270,12 +270,12 @@ sticky = "cookie"
 enabled = false
 "#;
 
-pub(super) const ONE_SITE: &str = r#"
+pub(super) const ONE_SITE: &str = "
 # All clients use the upstreams of one site, and change sites together.
 # Remove this only if your application can run at both sites at once.
 [policy]
 one_site = true
-"#;
+";
 
 const EDUMEET_3: &str = r#"
 # All participants of a room must reach the same instance. The query names the room.

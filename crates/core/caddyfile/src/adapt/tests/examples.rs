@@ -4,6 +4,7 @@ use super::{adapt_options, document};
 use crate::adapt::{AdaptedConfig, adapt};
 use crate::adapt_options::{AdaptOptions, Service};
 use std::fmt::Write;
+use twinsite_model::UpstreamName;
 use twinsite_model::spec::{Balance, UpstreamSpec, from_toml, validate};
 
 const MEETING: &str = include_str!("../../../../../../deploy/example/meeting.Caddyfile");
@@ -72,7 +73,7 @@ fn instances_replace_the_upstreams_and_keep_rooms_together() {
         assert_eq!(adapted.traps, []);
 
         let route = adapted.routes.iter().find(|it| it.has_rooms()).unwrap();
-        let names: Vec<_> = route.upstreams.iter().map(|it| it.as_str()).collect();
+        let names: Vec<_> = route.upstreams.iter().map(UpstreamName::as_str).collect();
         assert_eq!(names, ["gra-meet-1", "sbg-meet-1"]);
     }
 }

@@ -180,7 +180,6 @@ fn concerns(
         Cause::NoCertificate { .. } => {
             certificates_changed() || addresses_changed() || routes_changed()
         }
-        Cause::Unstarted(_) => false,
         // The page that the health probes request may need Redis.
         Cause::Upstreams { names, .. } => {
             // `stands_for` matches an upstream's own name, and the names of a dynamic upstream's
@@ -251,6 +250,7 @@ fn concerns(
         | Cause::Stopped { .. }
         | Cause::Paused
         | Cause::Cached { .. }
+        | Cause::Unstarted(_)
         | Cause::Vacant(_) => false,
     }
 }

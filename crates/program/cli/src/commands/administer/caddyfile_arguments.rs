@@ -5,8 +5,8 @@ use crate::commands::configure::adapt::{convert, options_of, upstream_site};
 use crate::error::CliError;
 use clap::Args;
 use std::path::PathBuf;
-use twinsite_caddyfile::AdaptOptions;
-use twinsite_model::spec::{self, AcmeSpec, Balance, Sticky};
+use twinsite_caddyfile::{AdaptOptions, AdaptedConfig};
+use twinsite_model::spec::{self, AcmeSpec, Balance, HealthSpec, ProbeKind, Sticky, UpstreamSpec};
 use twinsite_model::{ClusterSpec, SiteName};
 
 #[derive(Debug, Args)]
@@ -71,7 +71,9 @@ impl CaddyfileArguments {
                 ..AcmeSpec::default()
             });
         }
+        let drafted_health = spec.health.clone();
         adapted.put_into(&mut spec);
+        limit_probe_to_meetings(&mut spec, &adapted, &drafted_health);
         require_media_addresses(&spec)?;
         keep_clients_with_upstreams(&mut spec);
 
@@ -81,6 +83,31 @@ impl CaddyfileArguments {
             anstream::eprintln!("{trap}");
         }
         Ok(Some(text))
+    }
+}
+
+/// Gives the drafted probe only to the upstreams that speak Socket.IO. The Caddyfile's other
+/// services would fail it.
+fn limit_probe_to_meetings(spec: &mut ClusterSpec, adapted: &AdaptedConfig, drafted: &HealthSpec) {
+    spec.health = adapted.health.clone().unwrap_or_default();
+    let is_meeting =
+        |it: &UpstreamSpec| it.health.probe.unwrap_or(spec.health.probe) == ProbeKind::SocketIo;
+    let meetings: Vec<_> = spec.upstreams.iter().map(is_meeting).collect();
+    if meetings.iter().all(|it| *it) {
+        spec.health.probe = ProbeKind::SocketIo;
+        spec.health.path.clone_from(&drafted.path);
+        for upstream in &mut spec.upstreams {
+            upstream.health.probe = None;
+        }
+        return;
+    }
+
+    // A room server of edumeet 4 responds only at the drafted path.
+    let path = Some(&drafted.path).filter(|path| **path != HealthSpec::default().path);
+    for (upstream, is_meeting) in spec.upstreams.iter_mut().zip(meetings) {
+        if is_meeting {
+            upstream.health.path = path.cloned();
+        }
     }
 }
 

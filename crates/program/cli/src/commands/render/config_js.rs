@@ -3,7 +3,7 @@
 
 use super::CliError;
 use super::input::{Fragment, RenderInput};
-use crate::bootstrap::HOST_COOKIE_SECRET;
+use crate::bootstrap::{COOKIE_SECRET, HOST_COOKIE_SECRET};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -108,14 +108,20 @@ fn fill(template: &str, values: &[(&str, Value)]) -> String {
         .join(&value.to_string())
 }
 
-/// Returns the secret that all instances share, if the host's files are known and have one.
+/// Returns the secret that all instances share, if the host's files or the cluster's folder have it.
 fn cookie_secret(known: &RenderInput) -> Result<Option<String>, CliError> {
-    let (Some(node), Some(_)) = (&known.local_node, known.spec.media.server) else {
+    if known.spec.media.server.is_none() {
         return Ok(None);
+    }
+
+    let in_cluster_folder = known.cluster_file.with_file_name(COOKIE_SECRET);
+    let path = match &known.local_node {
+        Some(node) => node.file.with_file_name(HOST_COOKIE_SECRET),
+        None if in_cluster_folder.exists() => in_cluster_folder,
+        None => known.cluster_file.with_file_name(HOST_COOKIE_SECRET),
     };
 
     // A user who may not look into the folder must get an error, and no file without the secret.
-    let path = node.file.with_file_name(HOST_COOKIE_SECRET);
     if matches!(path.try_exists(), Ok(false)) {
         return Ok(None);
     }
