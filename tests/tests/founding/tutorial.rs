@@ -33,6 +33,7 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
         status,
         request,
         switchover,
+        empty,
         kill,
         events,
     ] = blocks(steps, "sh");
@@ -61,9 +62,13 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
 
     let moved = at_desk(switchover).unwrap();
     assert!(
-        moved.contains("nothing is done") && moved.ends_with("site-b\n"),
+        moved.contains("nothing is done") && moved.ends_with("site-a\n"),
         "{moved}"
     );
+
+    wait_until_good();
+    let emptied = at_desk(empty).unwrap();
+    assert!(emptied.ends_with("site-b\n"), "{emptied}");
 
     wait_until_good();
     run(Some(b), kill).unwrap();
@@ -71,7 +76,7 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
     // A person types more slowly than the cluster fails over.
     let moves = retry("the failover", SOON, || {
         at_desk(events)
-            .and_then(|text| containing(text, "site-a\n"))
+            .and_then(|text| containing(text, "site-b\n"))
             .and_then(|text| containing(text, "failover"))
     });
     assert!(moves.contains("switchover"), "{moves}");
