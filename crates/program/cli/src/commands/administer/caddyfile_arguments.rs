@@ -1,7 +1,7 @@
 //! The options of `init` that take the upstreams and routes from a Caddyfile.
 
 use crate::bootstrap::text_of;
-use crate::commands::configure::adapt::{convert, options_of, upstream_site};
+use crate::commands::configure::adapt::{convert, options_of, sites_by_upstream, upstream_site};
 use crate::error::CliError;
 use clap::Args;
 use std::path::PathBuf;
@@ -48,7 +48,7 @@ impl CaddyfileArguments {
         let parse = |text: &str| spec::from_toml(text).map_err(|it| it.in_file(file.display(), ""));
         let mut spec = parse(&draft)?;
         let options = AdaptOptions {
-            upstream_sites: self.upstream_sites.iter().cloned().collect(),
+            upstream_sites: sites_by_upstream(&self.upstream_sites)?,
             replacements: spec.upstreams.iter().map(|it| it.address.clone()).collect(),
             ..options_of(&spec)
         };

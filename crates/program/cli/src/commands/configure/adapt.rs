@@ -7,6 +7,7 @@ use crate::output;
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use twinsite_caddyfile::{
@@ -71,6 +72,24 @@ pub(crate) fn upstream_site(text: &str) -> Result<(String, SiteName), String> {
     ))
 }
 
+/// Returns the site of each upstream in `--upstream-site`. An upstream can have only one.
+pub(crate) fn sites_by_upstream(
+    placements: &[(String, SiteName)],
+) -> Result<BTreeMap<String, SiteName>, CliError> {
+    let mut sites = BTreeMap::new();
+    for (address, site) in placements {
+        let earlier = sites.insert(address.clone(), site.clone());
+        if let Some(earlier) = earlier.filter(|earlier| earlier != site) {
+            return Err(CliError::Usage(format!(
+                "--upstream-site {address}: one address cannot be at both {earlier} and {site}; \
+                 give each site's server its own address, with `init --instance` or in the \
+                 Caddyfile"
+            )));
+        }
+    }
+    Ok(sites)
+}
+
 /// Prints the converted Caddyfile, or all its errors.
 pub(crate) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
     let text = arguments.cluster.as_deref().map(read_cluster_text);
@@ -80,7 +99,7 @@ pub(crate) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
     let cluster = cluster.transpose()?;
 
     let options = AdaptOptions {
-        upstream_sites: arguments.upstream_sites.iter().cloned().collect(),
+        upstream_sites: sites_by_upstream(&arguments.upstream_sites)?,
         site: arguments.site.clone(),
         keep_ip_hash: arguments.keep_ip_hash,
         ..cluster.as_ref().map(options_of).unwrap_or_default()
@@ -444,5 +463,15 @@ mod tests {
         let (address, site) = upstream_site("[::1]:3443=gra").unwrap();
         assert_eq!((address.as_str(), site.as_str()), ("[::1]:3443", "gra"));
         assert!(upstream_site("a:1").is_err() && upstream_site("a:1=Gra 1").is_err());
+    }
+
+    #[test]
+    fn an_upstream_at_two_sites_is_refused() {
+        let sites_of =
+            |texts: [&str; 2]| sites_by_upstream(&texts.map(|it| upstream_site(it).unwrap()));
+
+        assert_eq!(sites_of(["a:1=gra", "a:1=gra"]).unwrap().len(), 1);
+        let error = sites_of(["a:1=gra", "a:1=sbg"]).unwrap_err().to_string();
+        assert!(error.contains("both gra and sbg"), "{error}");
     }
 }
