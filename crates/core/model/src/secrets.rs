@@ -1,7 +1,7 @@
 //! Masks the secrets in a configuration, for viewers and for support bundles.
 //!
 //! A key is marked where it is defined, with `x-secret` in its schema: `value` for the whole value,
-//! and `query` for the text after `?`.
+//! and `query` for the text after `?` and for the credentials in a URL.
 
 use crate::spec::validate::Finding;
 use crate::spec::{ClusterSpec, to_json};
@@ -48,7 +48,8 @@ pub(crate) fn find_mask(key: &str, value: &Value) -> Option<Finding> {
     match value {
         Value::String(text) => {
             let query = text.split_once('?').map(|(_, query)| query);
-            (text == MASK || query == Some(MASK)).then(|| Finding {
+            let parts = [Some(text.as_str()), query, credentials_of(text)];
+            parts.contains(&Some(MASK)).then(|| Finding {
                 key: key.to_owned(),
                 problem: format!("`{MASK}` stands for a secret that a viewer may not read"),
                 remedy: "write the real value; an admin gets it with `twinsite spec show`"
@@ -86,12 +87,7 @@ impl Masker<'_> {
         };
 
         match (schema[MARK].as_str(), value) {
-            (Some("query"), Value::String(text)) => {
-                if let Some((path, query)) = text.clone().split_once('?') {
-                    self.removed.push(query.to_owned());
-                    *text = format!("{path}?{MASK}");
-                }
-            }
+            (Some("query"), Value::String(text)) => self.mask_url(text),
             (None, Value::Array(items)) if resolved["items"].is_object() => {
                 for item in items {
                     self.mask(item, &resolved["items"], outer);
@@ -112,6 +108,17 @@ impl Masker<'_> {
         }
     }
 
+    fn mask_url(&mut self, url: &mut String) {
+        if let Some((path, query)) = url.clone().split_once('?') {
+            self.removed.push(query.to_owned());
+            *url = format!("{path}?{MASK}");
+        }
+        if let Some(credentials) = credentials_of(url).map(str::to_owned) {
+            *url = url.replacen(&format!("//{credentials}@"), &format!("//{MASK}@"), 1);
+            self.removed.push(credentials);
+        }
+    }
+
     /// Masks all values, and keeps the names of users and headers.
     fn mask_all(&mut self, value: &mut Value) {
         match value {
@@ -124,6 +131,12 @@ impl Masker<'_> {
             Value::Null | Value::Bool(_) | Value::String(_) => {}
         }
     }
+}
+
+/// Returns the `USER:PASSWORD` of a URL.
+fn credentials_of(url: &str) -> Option<&str> {
+    let authority = url.split_once("://")?.1.split(['/', '?']).next()?;
+    Some(authority.rsplit_once('@')?.0)
 }
 
 /// Follows a reference, also that of an optional table.
@@ -165,7 +178,10 @@ mod tests {
     #[test]
     fn a_masked_specification_can_be_read_but_not_applied() {
         let mut spec = samples::sound_spec();
-        spec.routes = vec![toml::from_str(ROUTE).unwrap()];
+        let redirect = "name = 'a'\npath = '/a'\nredirect.to = 'https://u:SECRET@example.org/'";
+        spec.routes = [ROUTE, redirect]
+            .map(|it| toml::from_str(it).unwrap())
+            .into();
         from_json(&to_json(&spec)).unwrap();
 
         let masked = masked_spec(&spec).to_string();
