@@ -204,6 +204,8 @@ fn all_clients_meet_at_one_site() {
     cluster.switch_to("gra");
     expect_all_at("sbg", &mut browsers);
     assert_eq!(history.sites(), ["gra", "sbg"]);
+    let events = cluster.ask(&["events"]).out;
+    assert!(events.contains("the application moved to sbg"), "{events}");
 
     println!("an emptied site");
     let emptied = cluster.ask(&["switchover", "--to", "gra", "--empty"]);

@@ -75,6 +75,21 @@ pub struct State {
     /// With `policy.one_site`, the site whose upstreams get all HTTP clients; otherwise empty.
     #[prost(string, tag = "22")]
     pub application_site: ::prost::alloc::string::String,
+    /// The last changes of that site, at most 32, the newest last.
+    #[prost(message, repeated, tag = "23")]
+    pub application_moves: ::prost::alloc::vec::Vec<ApplicationMove>,
+}
+/// A change of the site whose upstreams get all HTTP clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApplicationMove {
+    /// Milliseconds since 1970.
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    /// The new site.
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub why: ::prost::alloc::string::String,
 }
 /// A time in which the clients of a floating IP were not served.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -62,6 +62,7 @@ pub use peer::margins::{Margins, MeasuredMargins};
 pub use peer::peer_requests::PeerRequestHandler;
 pub use peer::peers::{PeerRpc, ReleaseAck, ReportAck};
 pub use peer::quorum::QuorumWatch;
+pub use peer::quorum::confirmed_state;
 pub use peer::report::{ObservationChange, ProbeSource};
 pub use reconcile::{NodeHooks, StaleConnections, StateReconciler};
 pub use redis::{

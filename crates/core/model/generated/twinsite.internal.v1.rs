@@ -1009,6 +1009,22 @@ pub struct Snapshot {
     /// Since format 20. With `policy.one_site`, the site whose upstreams get all HTTP clients.
     #[prost(string, optional, tag = "43")]
     pub application_site: ::core::option::Option<::prost::alloc::string::String>,
+    /// Since format 20. The last changes of that site, the newest last.
+    #[prost(message, repeated, tag = "45")]
+    pub application_moves: ::prost::alloc::vec::Vec<SnapshotApplicationMove>,
+}
+/// A change of the site whose upstreams get all HTTP clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotApplicationMove {
+    /// Milliseconds since 1970.
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    /// The new site.
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    /// The reason, in one line.
+    #[prost(string, tag = "3")]
+    pub why: ::prost::alloc::string::String,
 }
 /// The one server of a route with `primary_only`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

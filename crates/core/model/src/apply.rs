@@ -201,7 +201,7 @@ impl State {
                 self.record_incarnation(*node, recorded)
             }
             Command::SetVerdicts { verdicts } => self.set_verdicts(now, verdicts),
-            Command::MoveApplication { to, why } => Ok(self.move_application(to, why)),
+            Command::MoveApplication { to, why } => Ok(self.move_application(now, to, why)),
             Command::ChooseWriter { route, upstream } => {
                 self.choose_writer(revision, route, upstream)
             }

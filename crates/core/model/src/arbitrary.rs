@@ -702,6 +702,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             former_public_addresses: Vec::new(),
             unstarted: std::collections::BTreeSet::new(),
             application_site: None,
+            application_moves: [].into(),
             verdicts: verdicts.into(),
             drains: drains.into(),
             floating_ips: floating_ips.into(),

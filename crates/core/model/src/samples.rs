@@ -5,16 +5,16 @@
 //! ones.
 
 mod acme;
-mod move_results;
 mod first_start;
+mod move_results;
 mod one_site;
 mod requests;
 mod states;
 mod web;
 
 pub(crate) use acme::*;
-pub(crate) use move_results::*;
 pub(crate) use first_start::*;
+pub(crate) use move_results::*;
 pub(crate) use one_site::*;
 pub(crate) use requests::*;
 pub(crate) use states::*;

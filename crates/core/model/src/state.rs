@@ -34,6 +34,7 @@ use crate::state::outage::OutageLog;
 use crate::state::trial::Trial;
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
+use application_site::ApplicationMove;
 use closure::Closure;
 use failures::{FailedOwners, LostIncarnation, SUCCESS_AFTER};
 use move_result::MoveResult;
@@ -124,6 +125,8 @@ pub struct State {
     pub writers: SharedMap<RouteName, Writer>,
     /// The site whose upstreams get all HTTP clients; `None` without `policy.one_site`.
     pub application_site: Option<SiteName>,
+    /// The last changes of the application site, the newest last.
+    pub application_moves: VecDeque<ApplicationMove>,
     /// The owner and the running operation of each floating IP.
     pub floating_ips: SharedMap<FloatingIpName, FloatingIpState>,
     /// Changes of owner so far, of all floating IPs but spares: the epoch of [`State::session_token`].
@@ -357,6 +360,7 @@ impl Default for State {
             drains: SharedMap::new(),
             writers: SharedMap::new(),
             application_site: None,
+            application_moves: VecDeque::new(),
             floating_ips: SharedMap::new(),
             moves: Epoch(0),
             pause: None,

@@ -56,6 +56,8 @@ use waiting::AbandonGuard;
 static ACCEL_REDIRECT: HeaderName = HeaderName::from_static("x-accel-redirect");
 /// Maximum number of upstreams that one request tries.
 const ATTEMPTS_MAX: usize = 3;
+/// Interval at which a waiting request looks whether the application site is confirmed.
+const SITE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time that a request waits for its room to move if the room's upstream is unreachable. It covers
 /// the verdict with default probes. After an error, a Socket.IO client would back off for up to
 /// three seconds.
@@ -160,7 +162,11 @@ impl Exchange {
             exchange: &mut self,
             has_ended: false,
         };
-        let mut answered = guard.exchange.try_upstreams(&table).await;
+        let mut answered = if table.awaits_application_site() {
+            Box::pin(guard.exchange.try_confirmed_site()).await
+        } else {
+            guard.exchange.try_upstreams(&table).await
+        };
 
         // If the upstream was given up meanwhile, the request gets one more round. That
         // needs the current table, because the request's own may not have the new verdict.
@@ -247,11 +253,27 @@ impl Exchange {
             return None;
         }
 
-        // A new specification may have put another route at this index.
+        self.current_table()
+    }
+
+    /// Returns the current table, unless a new specification has put another route at this index.
+    fn current_table(&self) -> Option<Arc<RoutingTable>> {
         let table = self.finish.core.table();
         let is_same_route =
             table.routes.get(self.route)?.name == self.table.routes[self.route].name;
         is_same_route.then_some(table)
+    }
+
+    /// Waits until a starting node knows where the application runs, and then tries the upstreams.
+    async fn try_confirmed_site(&mut self) -> Result<UpstreamResponse, RequestError> {
+        while self.finish.core.table().awaits_application_site() {
+            tokio::time::sleep(SITE_POLL_INTERVAL).await;
+        }
+
+        // The wait is no delay of the upstream.
+        self.began = Instant::now();
+        let table = self.current_table().ok_or(RequestError::NoUpstream)?;
+        self.try_upstreams(&table).await
     }
 
     /// Tries up to `ATTEMPTS_MAX` upstreams in turn, until one responds or a retry is unsafe or

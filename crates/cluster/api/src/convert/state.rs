@@ -72,6 +72,15 @@ pub fn state_to_pb(state: &State, reader: Role) -> v1::State {
             .collect(),
         outages: shown_outages(state),
         trial: state.trial.as_ref().map(trial_to_pb),
+        application_moves: state
+            .application_moves
+            .iter()
+            .map(|made| v1::ApplicationMove {
+                at_ms: made.at.0,
+                to: made.to.to_string(),
+                why: made.why.clone(),
+            })
+            .collect(),
         application_site: state
             .application_site
             .as_ref()

@@ -126,7 +126,7 @@ pub(crate) async fn wait_while_state<M: NodeRuntime>(
 
 /// Returns the state after a fresh quorum round (a linearizable read), or `None` on failure or
 /// timeout.
-pub(crate) async fn confirmed_state<M: NodeRuntime, P: PeerRpc>(
+pub async fn confirmed_state<M: NodeRuntime, P: PeerRpc>(
     raft: &Consensus<M>,
     peers: &P,
     me: NodeId,

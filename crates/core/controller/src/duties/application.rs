@@ -3,10 +3,10 @@
 //! A move closes the clients' connections, and loses what the application keeps in memory. So the
 //! application stays for as long as its site serves, and never returns by itself.
 
-use crate::evidence::application::{better_site, upstreams_in_use};
+use crate::evidence::application::{better_site, deciding_node, upstreams_in_use};
 use crate::evidence::view::View;
 use crate::report::ProbeReply;
-use twinsite_model::{BootTime, Command, NodeId, SiteName, UpstreamName};
+use twinsite_model::{BootTime, Command, SiteName, UpstreamName};
 
 #[derive(Debug)]
 pub(crate) enum ApplicationDecision {
@@ -30,8 +30,9 @@ pub(crate) fn decide(view: &View<'_>, worse_since: Option<BootTime>) -> Applicat
 
     // A cut between the sites may be short. And a fault of a shared database makes the probes of
     // all sites fail and recover, one after the other.
+    // The wait ends before the long delay, after which the address would leave this owner too.
     let since = worse_since.unwrap_or(view.now);
-    let until = since + view.long_delay();
+    let until = since + view.long_delay() / 2;
     if better.repairs_failure && view.now < until && !is_gone(view, site) {
         return ApplicationDecision::Wait { since, until };
     }
@@ -48,16 +49,6 @@ pub(crate) fn decide(view: &View<'_>, worse_since: Option<BootTime>) -> Applicat
         to: better.name.clone(),
         why,
     }))
-}
-
-/// Returns the node whose probes decide: the owner of the first address, if it reports. In a
-/// cluster without an address, that is the first serving node that reports.
-fn deciding_node(view: &View<'_>) -> Option<NodeId> {
-    let is_heard = |node: &NodeId| view.contact(*node).is_heard();
-    match view.spec.first_entrances().next() {
-        Some(ip) => view.owner(&ip.name).map(|it| it.node).filter(is_heard),
-        None => view.serving_nodes().map(|it| it.id).find(is_heard),
-    }
 }
 
 /// Whether a pool has no upstream at the site that accepts a connection from any node.

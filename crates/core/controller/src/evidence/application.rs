@@ -61,6 +61,40 @@ pub(crate) fn better_site<'a>(view: &View<'a>, node: NodeId) -> Option<BetterSit
     })
 }
 
+/// Returns the node whose probes decide: the owner of the first address, if it reports. In a
+/// cluster without an address, that is the first serving node that reports.
+pub(crate) fn deciding_node(view: &View<'_>) -> Option<NodeId> {
+    let is_heard = |node: &NodeId| view.contact(*node).is_heard();
+    match view.spec.first_entrances().next() {
+        Some(ip) => view.owner(&ip.name).map(|it| it.node).filter(is_heard),
+        None => view.serving_nodes().map(|it| it.id).find(is_heard),
+    }
+}
+
+/// Returns the site at which a node serves a pool, or would serve it as the owner.
+///
+/// A standby counts on another site only if the pool fails for every node, as after the loss of its
+/// site. A standby that merely cannot reach a working application is unfit: as the owner, it would
+/// fail its clients, and then make the application move.
+pub(crate) fn site_for_clients<'a>(
+    view: &View<'a>,
+    node: NodeId,
+    pool: &Pool,
+) -> Option<&'a SiteName> {
+    let present = view.state.application_site.as_ref()?;
+    let votes = &view.leader_term.health_votes;
+    let serves_pool = |observer: NodeId| {
+        let mut upstreams = upstreams_in_use(view, pool, present);
+        upstreams.any(|upstream| votes.is_good(observer, upstream) == Some(true))
+    };
+
+    let is_standby = deciding_node(view) != Some(node);
+    if !is_standby || view.observers().into_iter().any(serves_pool) {
+        return Some(present);
+    }
+    Some(better_site(view, node).map_or(present, |better| better.name))
+}
+
 /// Returns the upstreams of a pool that get clients while the application is at `site`.
 pub(crate) fn upstreams_in_use<'a>(
     view: &'a View<'_>,

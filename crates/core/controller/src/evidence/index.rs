@@ -79,7 +79,7 @@ pub(crate) struct Changes {
     /// Upstreams whose name no longer means the same server.
     pub(crate) replaced: Vec<UpstreamName>,
     pub(crate) writers: bool,
-    /// Whether the application site has changed, or the drains that may move it.
+    /// Whether the application site has changed, or the drains or the owner that decide it.
     pub(crate) application: bool,
 }
 
@@ -98,8 +98,10 @@ impl Index {
 
         let before = std::mem::replace(&mut self.state, Arc::new(state.clone()));
         changes.writers = before.writers != state.writers;
+        let has_same_drains_and_owners =
+            before.drains.ptr_eq(&state.drains) && before.floating_ips.ptr_eq(&state.floating_ips);
         changes.application = before.application_site != state.application_site
-            || (state.application_site.is_some() && !before.drains.ptr_eq(&state.drains));
+            || (state.application_site.is_some() && !has_same_drains_and_owners);
         if changes.spec {
             self.rebuild(spec, state);
             if let Some(former) = &before.spec {

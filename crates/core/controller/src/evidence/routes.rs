@@ -11,7 +11,7 @@ mod table;
 pub(crate) use judgement::{RouteFault, RouteState};
 pub(crate) use table::{Pool, RouteTable};
 
-use super::application::{better_site, upstreams_in_use};
+use super::application::{site_for_clients, upstreams_in_use};
 use super::view::View;
 use crate::report::{FailedProbes, FaultKind, NodeReport, ProbeReply, RouteView};
 use judgement::{Checks, judge};
@@ -81,7 +81,8 @@ impl RouteStates {
         self.heard = serving_reports(view).map(|report| report.node).collect();
 
         let refuted_pools = refuted_pools(view);
-        if refuted_pools != self.refuted_pools {
+        // With an application site, the state at one node depends on the votes of the others.
+        if refuted_pools != self.refuted_pools || view.state.application_site.is_some() {
             self.refuted_pools = refuted_pools;
             self.troubled.clear();
         }
@@ -174,17 +175,10 @@ impl RouteStates {
             };
         }
 
-        // The upstreams of other sites count only if the application would move there.
-        if let Some(site) = &view.state.application_site
-            && pool.is_at_one_site
+        if pool.is_at_one_site
+            && let Some(site) = site_for_clients(view, node, pool)
         {
-            let checks = self.sum_of_votes(view, node, pool, upstreams_in_use(view, pool, site));
-            if checks == Checks::Pass {
-                return checks;
-            }
-            return better_site(view, node).map_or(checks, |better| {
-                self.sum_of_votes(view, node, pool, upstreams_in_use(view, pool, better.name))
-            });
+            return self.sum_of_votes(view, node, pool, upstreams_in_use(view, pool, site));
         }
 
         self.sum_of_votes(view, node, pool, pool.upstreams.iter())

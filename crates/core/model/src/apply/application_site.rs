@@ -5,10 +5,17 @@ use crate::event::Event;
 use crate::ids::SiteName;
 use crate::spec::ClusterSpec;
 use crate::state::State;
+use crate::state::application_site::{APPLICATION_MOVES_MAX, ApplicationMove};
+use crate::time::WallTime;
 
 impl State {
     /// Has no effect if a new specification has removed `one_site` or the site meanwhile.
-    pub(super) fn move_application(&mut self, to: &SiteName, why: &str) -> (Effect, Vec<Event>) {
+    pub(super) fn move_application(
+        &mut self,
+        now: WallTime,
+        to: &SiteName,
+        why: &str,
+    ) -> (Effect, Vec<Event>) {
         let is_possible = self
             .spec
             .as_ref()
@@ -18,6 +25,15 @@ impl State {
         }
 
         self.application_site = Some(to.clone());
+        self.application_moves.push_back(ApplicationMove {
+            at: now,
+            to: to.clone(),
+            why: why.to_owned(),
+        });
+        if self.application_moves.len() > APPLICATION_MOVES_MAX {
+            self.application_moves.pop_front();
+        }
+
         let event = Event::ApplicationMoved {
             to: to.clone(),
             why: why.to_owned(),

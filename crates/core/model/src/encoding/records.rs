@@ -4,6 +4,7 @@ use super::fields::{WireEnum, read_name, read_nanos, write_name, write_nanos};
 use super::wire::log_outage::Route;
 use super::{DecodeError, wire};
 use crate::ids::{NodeId, Revision, RouteName};
+use crate::state::application_site::ApplicationMove;
 use crate::state::closure::Closure;
 use crate::state::move_result::MoveResult;
 use crate::state::outage::{Outage, RouteId};
@@ -116,6 +117,24 @@ pub(super) fn read_closure(closure: wire::SnapshotClosure) -> Closure {
         keeps_connections,
         repeats,
     }
+}
+
+pub(super) fn write_application_move(made: &ApplicationMove) -> wire::SnapshotApplicationMove {
+    wire::SnapshotApplicationMove {
+        at_ms: made.at.0,
+        to: write_name(&made.to),
+        why: made.why.clone(),
+    }
+}
+
+pub(super) fn read_application_move(
+    message: wire::SnapshotApplicationMove,
+) -> Result<ApplicationMove, DecodeError> {
+    Ok(ApplicationMove {
+        at: WallTime(message.at_ms),
+        to: read_name(message.to, "to")?,
+        why: message.why,
+    })
 }
 
 pub(super) fn write_writer((route, writer): (&RouteName, &Writer)) -> wire::SnapshotWriter {

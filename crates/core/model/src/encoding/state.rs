@@ -120,6 +120,11 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         spec_before_trial: state.spec_before_trial.as_deref().map(spec::write),
         writers: state.writers.iter().map(records::write_writer).collect(),
         application_site: state.application_site.as_ref().map(ToString::to_string),
+        application_moves: state
+            .application_moves
+            .iter()
+            .map(records::write_application_move)
+            .collect(),
     }
 }
 
@@ -221,7 +226,8 @@ fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), Decod
         ));
     }
 
-    if format < Format::ONE_SITE && state.application_site.is_some() {
+    let has_application = state.application_site.is_some() || !state.application_moves.is_empty();
+    if format < Format::ONE_SITE && has_application {
         return Err(DecodeError::invalid(
             "application_site",
             "this format has none",
@@ -390,6 +396,11 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             .map(spec::read)
             .transpose()?,
         writers: table(state.writers, "writers", records::read_writer)?.into(),
+        application_moves: state
+            .application_moves
+            .into_iter()
+            .map(records::read_application_move)
+            .collect::<Result<_, _>>()?,
         application_site: state
             .application_site
             .map(|site| read_name(site, "application_site"))

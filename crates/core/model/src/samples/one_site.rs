@@ -1,7 +1,8 @@
 //! Samples of an application that runs at one site at a time.
 
 use super::{spec, state_with_move_results};
-use crate::{ClusterSpec, Command, Format, State};
+use crate::state::application_site::ApplicationMove;
+use crate::{ClusterSpec, Command, Format, State, WallTime};
 
 pub(crate) fn spec_with_one_site() -> ClusterSpec {
     let mut spec = spec();
@@ -13,6 +14,11 @@ pub(crate) fn state_with_application_site() -> State {
     let mut state = state_with_move_results();
     state.format = Format::ONE_SITE;
     state.application_site = Some("sbg".parse().unwrap());
+    state.application_moves.push_back(ApplicationMove {
+        at: WallTime(3_000),
+        to: "sbg".parse().unwrap(),
+        why: "the upstreams at gra are drained".to_owned(),
+    });
     state
 }
 

@@ -141,6 +141,7 @@ pub(crate) fn rich_state() -> State {
         former_public_addresses: Vec::new(),
         unstarted: BTreeSet::new(),
         application_site: None,
+        application_moves: [].into(),
         verdicts: SharedMap::from_iter([(upstream("gra-meet-1"), verdict)]),
         drains: SharedMap::from_iter([(upstream("gra-meet-2"), drain)]),
         floating_ips: SharedMap::from_iter([

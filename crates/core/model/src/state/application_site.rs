@@ -4,6 +4,19 @@
 //! because the application may keep its state in memory.
 
 use crate::ids::SiteName;
+use crate::time::WallTime;
+
+/// Number of the application's moves that the state retains.
+pub const APPLICATION_MOVES_MAX: usize = 32;
+
+/// A change of the application site.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApplicationMove {
+    pub at: WallTime,
+    pub to: SiteName,
+    /// The reason, in one line.
+    pub why: String,
+}
 
 /// Returns the site that serves a route, given the sites of the route's upstreams in their order.
 ///

@@ -356,6 +356,11 @@ impl Assembly {
         let watching = host_setup::installed::watch(Arc::clone(shared));
         tasks.optional("the watch of the installed program", watching);
 
+        if shared.proxy.is_some() {
+            let confirming = super::traffic::application_site::confirm(Arc::clone(shared));
+            tasks.vital("the confirmation of the application site", confirming);
+        }
+
         let storing =
             exclusions::keep_stored(config.data.clone(), node.raft.membership_check().clone());
         tasks.optional("the copy of the exclusions", storing);

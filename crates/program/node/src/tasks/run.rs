@@ -192,6 +192,11 @@ async fn run_node(
         runtime: Handle::current(),
     };
     let proxy = start_proxy(&loaded, incarnation, rooms)?;
+    if let Some(proxy) = &proxy {
+        // `application_site::confirm` ends this doubt.
+        proxy.set_state_in_doubt(true);
+    }
+
     let start_relay = |proxy| {
         HostRelay::start(
             &loaded,

@@ -2,6 +2,7 @@
 
 pub(crate) mod acme;
 pub(crate) mod announcing;
+pub(crate) mod application_site;
 mod busy_upstreams;
 pub(crate) mod dynamic_upstreams;
 pub(crate) mod file_roots;

@@ -5,7 +5,7 @@
 
 use super::Proxy;
 use crate::balance::loss::Reachability;
-use crate::route::table::TableUpdate;
+use crate::route::table::{RoutingTable, TableUpdate};
 use parking_lot::MutexGuard;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -91,6 +91,15 @@ impl Proxy {
         }
         // The next `review_upstreams` checks whether the unhealthy ones among these are lost.
         reviews.changed.extend(affected);
+    }
+
+    /// Says whether the published state may be older than the cluster's. Meanwhile, the requests
+    /// of an application with `policy.one_site` wait. The caller limits that time.
+    pub fn set_state_in_doubt(&self, is_in_doubt: bool) {
+        let _reviews = self.reviews();
+        let mut table = RoutingTable::clone(&self.inner.table.load());
+        table.is_state_in_doubt = is_in_doubt;
+        self.inner.table.store(Arc::new(table));
     }
 
     /// Closes the connections to each upstream whose drain has passed its deadline, if each of its

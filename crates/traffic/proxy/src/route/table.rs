@@ -58,6 +58,8 @@ pub(crate) struct RoutingTable {
     sets: Vec<Arc<UpstreamSet>>,
     /// Indices of the unhealthy upstreams.
     pub(crate) unhealthy: SharedMap<usize, ()>,
+    /// Whether the state may be too old for its application site. Requests to upstreams then wait.
+    pub(crate) is_state_in_doubt: bool,
     pub(crate) limits: ProxySpec,
     pub(crate) health: HealthSpec,
     /// The shortest body idle timeout of any route.
@@ -316,6 +318,7 @@ impl RoutingTable {
             by_id: Arc::default(),
             sets: Vec::new(),
             unhealthy: SharedMap::new(),
+            is_state_in_doubt: false,
             limits: ProxySpec::default(),
             health: HealthSpec::default(),
             body_idle_timeout_min: ProxySpec::default().keep_alive_timeout.0,
@@ -327,6 +330,11 @@ impl RoutingTable {
             challenges: Arc::default(),
             ticket_secrets: Vec::new(),
         }
+    }
+
+    /// Whether requests must wait, because the application may have moved.
+    pub(crate) fn awaits_application_site(&self) -> bool {
+        self.is_state_in_doubt && self.state.application_site.is_some()
     }
 
     /// Whether ejection is enabled.

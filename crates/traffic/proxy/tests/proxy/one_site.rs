@@ -90,3 +90,21 @@ async fn a_busy_event_stream_ends_with_the_move() {
     );
     assert!(rest.matches("tick").count() < 100, "{rest}");
 }
+
+#[tokio::test]
+async fn a_starting_node_holds_requests_until_it_knows_the_site() {
+    let mut bench = at_gra(upstream("one").await).await;
+    bench.proxy.set_state_in_doubt(true);
+    let request = get("/web/");
+    let mut answer = std::pin::pin!(ask(bench.own, &request));
+    assert!(
+        timeout(Duration::from_millis(200), &mut answer)
+            .await
+            .is_err()
+    );
+
+    move_application(&mut bench, "sbg");
+    bench.proxy.set_state_in_doubt(false);
+    let answer = answer.await;
+    assert!(answer.contains("\r\n\r\ntwo"), "{answer}");
+}

@@ -85,15 +85,23 @@ fn a_switchover_and_a_short_cut_leave_the_application() {
     assert_eq!(site(&cluster), "gra");
 
     cluster.cut_off.extend([GRA_1, GRA_2, SBG_1, SBG_2]);
+    cluster.run_until("the truth", |it| headline(it) == Headline::NotServed(ip()));
     cluster.run_until("the owner's site", |it| site(it) == "sbg");
+
+    cluster.run(20 * SECOND);
+    assert_eq!((site(&cluster), cluster.owner_node()), ("sbg", Some(SBG_1)));
 }
 
 #[test]
-fn the_probes_of_standbys_move_nothing() {
+fn a_standby_that_cannot_reach_the_application_is_unfit_and_moves_nothing() {
     let mut cluster = one_site(|_| {});
     cluster.cut_off.extend([SBG_1, SBG_2]);
     cluster.run(20 * SECOND);
     assert_eq!(site(&cluster), "gra");
+
+    assert_ne!(headline(&cluster), Headline::Ready);
+    let request = move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]);
+    assert!(cluster.plan(&request).refusal.is_some());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use twinsite_api::convert::event_to_pb;
 use twinsite_api::describe::{NodeNames, describe_event};
 use twinsite_api::json::event_fields;
 use twinsite_api::view::outage_length;
-use twinsite_api::{WatchMessage, v1};
+use twinsite_api::{Client, WatchMessage, v1};
 use twinsite_diagnostics::one_line;
 use twinsite_drill::cluster_api::DrillEvent;
 use twinsite_model::{Event, Revision, WallTime};
@@ -137,20 +137,21 @@ fn event_json(names: &NodeNames, event: &Event) -> Value {
 /// `twinsite events`.
 pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let (
-        v1::ListOperationsResponse {
-            operations,
-            outages,
-            ..
-        },
-        exit,
-    ) = read(&client, async |client| client.history().await).await?;
+    let fetch = async |client: &Client| Ok((client.history().await?, client.state().await?.state));
+    let ((history, state), exit) = read(&client, fetch).await?;
+    let v1::ListOperationsResponse {
+        operations,
+        outages,
+        ..
+    } = history;
+
     if arguments.client.json {
         output::json(&history_json(&operations, &outages))?;
         return Ok(exit);
     }
 
-    if operations.is_empty() {
+    let application_moves = state.unwrap_or_default().application_moves;
+    if operations.is_empty() && application_moves.is_empty() {
         output::line("no moves yet")?;
     }
 
@@ -161,6 +162,11 @@ pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
         .iter()
         .map(|outage| (outage.began_ms, outage_text(outage)))
         .chain(moves)
+        .chain(
+            application_moves
+                .iter()
+                .map(|made| (made.at_ms, application_move_text(made))),
+        )
         .collect();
     entries.sort_by_key(|(at, _)| *at);
     for (_, text) in entries {
@@ -202,6 +208,15 @@ fn history_json(operations: &[v1::Operation], outages: &[v1::Outage]) -> Value {
         entry
     });
     entries.collect()
+}
+
+fn application_move_text(made: &v1::ApplicationMove) -> String {
+    format!(
+        "{}  the application moved to {}: {}",
+        format::time(made.at_ms),
+        one_line(&made.to),
+        one_line(&made.why)
+    )
 }
 
 fn outage_text(outage: &v1::Outage) -> String {

@@ -206,6 +206,9 @@ impl<'a> StatusScreen<'a> {
             "certificates_due": self.certificates,
             "host_differences": self.hosts,
             "open_ports": self.open_ports,
+            "application_moves": self.state.application_moves.iter()
+                .map(|made| json!({ "at_ms": made.at_ms, "to": made.to, "why": made.why }))
+                .collect::<Vec<_>>(),
             "application_site": Some(&self.state.application_site).filter(|site| !site.is_empty()),
             "drill": self.state.drill.as_ref().map(live_text::drill_json),
             "redis": self.state.redis.as_ref().map(crate::commands::operate::redis::redis_json),

@@ -34,10 +34,11 @@ pub(crate) async fn upstream(command: &UpstreamCommand) -> Result<Exit, CliError
 
 async fn drain(arguments: &DrainArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let upstreams = client.state().await?.state.unwrap_or_default().upstreams;
-    let is_writer = upstreams
-        .iter()
-        .any(|it| it.name == arguments.upstream.as_str() && !it.writer_of.is_empty());
+    let state = client.state().await?.state.unwrap_or_default();
+    let mut upstreams = state.upstreams.iter();
+    let upstream = upstreams.find(|it| it.name == arguments.upstream.as_str());
+    let is_writer = upstream.is_some_and(|it| !it.writer_of.is_empty());
+    let runs_application = upstream.is_some_and(|it| !it.tcp && it.site == state.application_site);
 
     let name = &arguments.upstream;
     let timeout = arguments.deadline.map(|deadline| deadline.0);
@@ -53,10 +54,15 @@ async fn drain(arguments: &DrainArguments) -> Result<Exit, CliError> {
         ),
         None => "it keeps its present clients, and new ones go to other upstreams".to_owned(),
     };
+    let warning = if runs_application {
+        ". If a route has no other upstream at its site, all clients move to another site now"
+    } else {
+        ""
+    };
     done(
         &arguments.client,
         revision,
-        &format!("{name} drains: {effect}"),
+        &format!("{name} drains: {effect}{warning}"),
     )
 }
 

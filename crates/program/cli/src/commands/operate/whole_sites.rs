@@ -312,7 +312,7 @@ impl Steps<'_> {
                 .map(|upstream| upstream.name.as_str())
                 .collect();
             self.note(
-                &format!("{} take new clients again", names.join(", ")),
+                &format!("the drain of {} has ended", names.join(", ")),
                 json!({ "undrained": names }),
             )?;
         }
@@ -451,7 +451,7 @@ impl Steps<'_> {
                 .map(|upstream| upstream.name.as_str())
                 .collect();
             return self.note(
-                &format!("{} get no new clients", names.join(", ")),
+                &format!("no new clients go to {}", names.join(", ")),
                 json!({ "drained": names }),
             );
         }

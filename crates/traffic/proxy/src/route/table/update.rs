@@ -249,6 +249,7 @@ impl RoutingTable {
             routes,
             tcp_routes,
             session_rules: self.session_rules.clone(),
+            is_state_in_doubt: self.is_state_in_doubt,
             sets,
             limits: spec.proxy.clone(),
             health: spec.health.clone(),
