@@ -71,7 +71,7 @@ pub(crate) fn type_tutorial(run: impl Fn(Option<&str>, &str) -> Result<String, S
     assert!(emptied.ends_with("site-b\n"), "{emptied}");
 
     wait_until_good();
-    run(Some(b), kill).unwrap();
+    run(Some(a), kill).unwrap();
 
     // A person types more slowly than the cluster fails over.
     let moves = retry("the failover", SOON, || {
