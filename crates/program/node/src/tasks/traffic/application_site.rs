@@ -22,7 +22,7 @@ pub(crate) async fn confirm(shared: Arc<NodeShared>) {
     if let Some(proxy) = &shared.proxy {
         proxy.set_state_in_doubt(false);
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 /// Returns when the proxy routes by a state that a quorum has confirmed.
