@@ -1,14 +1,14 @@
 //! Diagnoses whether the other nodes accept this one, and if not, why.
 //!
-//! An isolated node sees only that no peer responds. So it probes each peer in three steps:
-//! * a TLS handshake checks clocks and certificates;
+//! An isolated node sees only that no peer responds. So it probes each peer in three ways:
 //! * a ping checks that the cluster knows this node, and no later incarnation of it;
-//! * the consensus handshake checks that its disk is the one that the peers know.
+//! * the consensus handshake checks that its disk is the one that the peers know;
+//! * if that fails, diagnostic TLS handshakes check clocks, certificates and the path's MTU.
 
 use super::tls_probe::{TlsProbe, TlsProbeError};
 use crate::peer::PeerError;
 use crate::tasks::shared::NodeShared;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use std::time::Duration;
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::grpc::GrpcTransport;
@@ -118,24 +118,8 @@ struct PeerProber<'a> {
 }
 
 impl PeerProber<'_> {
-    /// Runs the three steps against one peer, and stops at the first that shows a problem.
+    /// Probes one peer, and returns the most basic problem.
     async fn probe(&self, shared: &NodeShared, node: &NodeSpec) -> PeerProbeResult {
-        if let Some(handshake) = &self.handshake
-            && let Err(mismatch) = handshake.probe(self.dial.resolve(node.peer), TIMEOUT).await
-        {
-            return PeerProbeResult::NoConnection(mismatch);
-        }
-        // Only a refusal counts here. The last step detects a peer that does not respond.
-        let recorded_incarnation = match shared.node.peers.echo(node.id, 0, TIMEOUT).await {
-            Ok(answer) => answer.caller_incarnation,
-            Err(PeerError::Refused { why, .. }) => return PeerProbeResult::Refused(why),
-            Err(_) => None,
-        };
-
-        // Another peer may be left over from before a `restore`, which counts incarnations anew.
-        let is_leader = shared.node.raft.status().borrow().leader == Some(node.id);
-        let is_superseded = is_leader && recorded_incarnation > Some(shared.node.incarnation);
-
         // The greeting is empty. The peer checks the disk and the history that the header names.
         let greeting = ExchangeRequest {
             header: Some(shared.node.raft.header(node.id)),
@@ -145,12 +129,34 @@ impl PeerProber<'_> {
             node: node.id,
             address: node.peer.to_string(),
         };
+        let (echoed, greeted) = join(
+            shared.node.peers.echo(node.id, 0, TIMEOUT),
+            self.transport
+                .exchange(&to, RaftTrafficClass::Urgent, greeting, TIMEOUT),
+        )
+        .await;
 
-        match self
-            .transport
-            .exchange(&to, RaftTrafficClass::Urgent, greeting, TIMEOUT)
-            .await
+        // The greeting has a new connection, so its success proves TLS. The diagnostic handshakes
+        // are many, and would pause the clients of a small host after every start.
+        if greeted.is_err()
+            && let Some(handshake) = &self.handshake
+            && let Err(mismatch) = handshake.probe(self.dial.resolve(node.peer), TIMEOUT).await
         {
+            return PeerProbeResult::NoConnection(mismatch);
+        }
+
+        // Only a refusal counts here. The greeting detects a peer that does not respond.
+        let recorded_incarnation = match echoed {
+            Ok(answer) => answer.caller_incarnation,
+            Err(PeerError::Refused { why, .. }) => return PeerProbeResult::Refused(why),
+            Err(_) => None,
+        };
+
+        // Another peer may be left over from before a `restore`, which counts incarnations anew.
+        let is_leader = shared.node.raft.status().borrow().leader == Some(node.id);
+        let is_superseded = is_leader && recorded_incarnation > Some(shared.node.incarnation);
+
+        match greeted {
             Err(TransportError::Refused(why)) => PeerProbeResult::Refused(why),
             // A timeout is inconclusive, so the node is probed again later.
             Err(error @ (TransportError::Unreachable(_) | TransportError::TimedOut)) => {
