@@ -38,6 +38,13 @@ fn a_handover_is_not_judged_by_the_connections_of_an_earlier_one() {
     }
 }
 
+/// A route recovers 11 ms after the provider has lost the address's route. The summary cannot know
+/// of the second outage yet.
+#[test]
+fn the_summary_may_lag_behind_each_of_two_outages() {
+    assert_eq!(Run::of(92_000_197).execute().violation, None);
+}
+
 /// The leader loses half of its packets. It gets one report of the owner, but no renewal.
 #[test]
 fn a_lossy_leader_leaves_a_routed_address_at_its_owner() {

@@ -24,8 +24,11 @@ type LeaderView = (Summary, Vec<Alarm>);
 /// State of the rule.
 #[derive(Default)]
 pub(crate) struct HeadlineChecker {
-    /// The last time at which a client got a whole response at each address.
+    /// The last time at which each address was served.
     served: BTreeMap<FloatingIpName, TrueTime>,
+    /// The last time at which no route was dead. An outage of a route and one of an address can
+    /// follow each other, and the cluster needs time to notice each.
+    routes_worked: Option<TrueTime>,
     /// The last time at which a critical headline had a cause.
     affected_at: TrueTime,
     asked_at: TrueTime,
@@ -100,18 +103,27 @@ impl SimulationRun {
                 .iter()
                 .any(|node| node.kernel.is_excused() && node.kernel.answers(&ip.name).is_some());
             if is_hidden
-                || (self.is_served(&ip.name) && self.dead_routes().is_empty())
+                || self.is_served(&ip.name)
                 || !self.headlines.served.contains_key(&ip.name)
             {
                 self.headlines.served.insert(ip.name.clone(), now);
             }
         }
 
+        if self.dead_routes().is_empty() || self.headlines.routes_worked.is_none() {
+            self.headlines.routes_worked = Some(now);
+        }
+
         if self.headlines.elected.0 != self.oracle.elections {
             self.headlines.elected = (self.oracle.elections, now);
         }
 
-        let oldest = self.headlines.served.values().min().copied().unwrap_or(now);
+        let last_good_times = self
+            .headlines
+            .served
+            .values()
+            .chain(&self.headlines.routes_worked);
+        let oldest = last_good_times.min().copied().unwrap_or(now);
         // Other runs have faults of Redis, providers or announcements, which are critical too.
         let is_watched = matches!(self.plan.lasting, Some(ClusterFault::Partial(_)));
         if oldest < now
