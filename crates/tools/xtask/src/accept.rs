@@ -1,9 +1,7 @@
-//! `cargo xtask accept`: runs the strict checks, in parts. Each part keeps its report under
-//! `target/reports`. An interrupted part resumes, as long as the program is the same.
+//! `cargo xtask accept`: runs the strict checks, in parts, and prints their results. Each part keeps
+//! its measurements under `target/reports`.
 
-mod page;
 mod parts;
-mod program;
 
 use crate::bench::build_release;
 use crate::child::capture;
@@ -15,9 +13,7 @@ use crate::test::{nextest, prepare, take_skipped};
 use crate::tools::ensure_all;
 use clap::{Args, ValueEnum};
 use parts::{Counts, Job, JobKind, Part};
-use program::ProgramId;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use serde::Serialize;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -36,46 +32,34 @@ pub struct AcceptArguments {
     /// build; `twinsite-tools` must be beside it
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Also repeat the items that this program has already passed
-    #[arg(long)]
-    again: bool,
 }
 
 /// The exit code of a drill during which the machine stalled.
 const CODE_DISTURBED: i32 = 5;
 
 /// The report of one part.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize)]
 struct Report {
+    part: String,
     machine: String,
-    program: ProgramId,
-    /// The result of each item.
-    items: BTreeMap<String, Item>,
+    items: Vec<Item>,
 }
 
-/// One item of a part.
-#[derive(Serialize, Deserialize)]
+/// The result of one item of a part.
+#[derive(Serialize)]
 struct Item {
+    name: String,
     passed: bool,
     seconds: f64,
-    /// The command that reproduces it.
+    /// The command that reproduces it, with its seed.
     command: String,
     /// The checks that could not run on this machine, one per line.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     left_out: Vec<String>,
-    /// Number of earlier attempts that were inconclusive because the machine stalled.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    disturbed: u32,
+    /// Whether a first attempt was inconclusive because the machine stalled.
+    disturbed: bool,
     /// The item's measurements, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     measured: Option<serde_json::Value>,
-}
-
-impl Item {
-    /// An item with skipped checks is not done, because they may be possible now.
-    fn is_done(&self) -> bool {
-        self.passed && self.left_out.is_empty()
-    }
 }
 
 pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
@@ -97,7 +81,6 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         Some(given) => absolute(given)?,
         None => build_release()?.join("twinsite"),
     };
-    let program_id = ProgramId::of(&program)?;
 
     let mut planned = Vec::new();
     for part in wanted {
@@ -107,30 +90,19 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         }
 
         let part = part.name() + suffix;
-        let mut report = Report::open(&part, &program_id);
-        report.items.retain(|name, item| {
-            !arguments.again && item.is_done() && jobs.iter().any(|job| job.item == *name)
-        });
-
-        let all = jobs.len();
-        jobs.retain(|job| !report.items.contains_key(&job.item));
         let expected = jobs.iter().map(|job| job.expected).sum();
-        anstream::println!(
-            "{part}: {} of {all} items are left, {}",
-            jobs.len(),
-            about(expected)
-        );
-        planned.push((part, report, jobs));
+        anstream::println!("{part}: {} items, {}", jobs.len(), about(expected));
+        planned.push((part, jobs));
     }
 
     let expected = planned
         .iter()
-        .flat_map(|(_, _, jobs)| jobs)
+        .flat_map(|(_, jobs)| jobs)
         .map(|job| job.expected)
         .sum();
     anstream::println!("expected duration after the build: {}", about(expected));
     run(&mut build())?;
-    for job in planned.iter().flat_map(|(_, _, jobs)| jobs) {
+    for job in planned.iter().flat_map(|(_, jobs)| jobs) {
         // The deadline of an item includes neither a build nor a download.
         if let JobKind::Tests { filter } = &job.kind {
             prepare(nextest("list").args(["--workspace", "--filterset", filter]))?;
@@ -139,11 +111,18 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
 
     settle_disk()?;
     let _awake = CpuIdleInhibitor::keep();
-    let mut failed = 0;
-    for (part, report, jobs) in planned {
-        failed += run_part(&part, report, jobs)?;
+    let mut finished = Vec::new();
+    for (part, jobs) in planned {
+        finished.push(run_part(part, jobs)?);
     }
 
+    anstream::println!("\nresults of {}:", program.display());
+    for report in &finished {
+        anstream::print!("{}", report.summary());
+    }
+
+    let items = finished.iter().flat_map(|report| &report.items);
+    let failed = items.filter(|item| !item.passed).count();
     if failed == 0 {
         Ok(())
     } else {
@@ -158,104 +137,81 @@ fn absolute(path: &Path) -> Result<PathBuf, TaskError> {
     })
 }
 
-fn run_part(part: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, TaskError> {
-    let total = report.items.len() + jobs.len();
-    if !jobs.is_empty() {
-        report.publish(part, total, |row| row.attempts += 1)?;
+fn run_part(part: String, jobs: Vec<Job>) -> Result<Report, TaskError> {
+    let mut report = Report {
+        part,
+        machine: machine(),
+        items: Vec::new(),
+    };
+    for job in jobs {
+        report.items.push(run_item(&report.part, job));
+        report.save()?;
     }
+    Ok(report)
+}
 
-    for mut job in jobs {
-        let command = describe(&job.command);
-        let limit = time_limit(job.expected);
-        anstream::println!(
-            "{part}: {}: {command} ({}) ...",
-            job.item,
-            about(job.expected)
-        );
+fn run_item(part: &str, mut job: Job) -> Item {
+    let name = job.item;
+    let command = describe(&job.command);
+    let limit = time_limit(job.expected);
+    anstream::println!("{part}: {name}: {command} ({}) ...", about(job.expected));
 
-        let began = Instant::now();
-        take_skipped();
-        let times = target().join("measured.jsonl");
-        fs::remove_file(&times).ok();
-        job.command.env("TWINSITE_MEASURED", &times);
+    let began = Instant::now();
+    take_skipped();
+    let times = target().join("measured.jsonl");
+    fs::remove_file(&times).ok();
+    job.command.env("TWINSITE_MEASURED", &times);
 
-        let mut disturbed = 0;
-        let (ended, measured) = if job.kind == JobKind::Drill {
-            match run_drill(&mut job.command, limit, &mut disturbed) {
-                Ok((status, printed)) => (
-                    status.success().then_some(()).ok_or(TaskError::Ended {
-                        program: command.clone(),
-                        status,
-                    }),
-                    serde_json::from_slice(&printed).ok().map(numbers),
-                ),
-                Err(error) => (Err(error), None),
-            }
-        } else {
-            (
-                run_within(&mut job.command, limit).map(drop),
-                measured_by_tests(&times),
-            )
-        };
-        let passed = ended
-            .inspect_err(|error| anstream::println!("{part}: {}: {error}", job.item))
-            .is_ok();
-        let seconds = began.elapsed().as_secs_f64();
-        let word = if passed { "passed" } else { "FAILED" };
-        anstream::println!("{part}: {}: {word} in {seconds:.1} s", job.item);
-
-        let left_out = take_skipped();
-        for line in &left_out {
-            anstream::println!("{part}: {}: skipped {line}", job.item);
+    let mut disturbed = false;
+    let (ended, measured) = if job.kind == JobKind::Drill {
+        match run_drill(&mut job.command, limit, &mut disturbed) {
+            Ok((status, printed)) => (
+                status.success().then_some(()).ok_or(TaskError::Ended {
+                    program: command.clone(),
+                    status,
+                }),
+                serde_json::from_slice(&printed).ok().map(numbers),
+            ),
+            Err(error) => (Err(error), None),
         }
+    } else {
+        (
+            run_within(&mut job.command, limit).map(drop),
+            measured_by_tests(&times),
+        )
+    };
 
-        let mut failures = Vec::new();
-        if disturbed > 0 {
-            failures.push(format!("{} (the machine stalled)", job.item));
-        }
-        if !passed {
-            failures.push(job.item.clone());
-        }
+    let passed = ended
+        .inspect_err(|error| anstream::println!("{part}: {name}: {error}"))
+        .is_ok();
+    let seconds = began.elapsed().as_secs_f64();
+    let word = if passed { "passed" } else { "FAILED" };
+    anstream::println!("{part}: {name}: {word} in {seconds:.1} s");
 
-        report.items.insert(
-            job.item,
-            Item {
-                passed,
-                seconds,
-                command,
-                left_out,
-                disturbed,
-                measured,
-            },
-        );
-        report.save(part)?;
-        report.publish(part, total, |row| row.failures.extend(failures))?;
+    Item {
+        name,
+        passed,
+        seconds,
+        command,
+        left_out: take_skipped(),
+        disturbed,
+        measured,
     }
-
-    Ok(report.items.values().filter(|item| !item.passed).count())
 }
 
 /// Runs a drill. Repeats it once if the machine stalled, because that result is inconclusive.
 fn run_drill(
     command: &mut Command,
     limit: Duration,
-    disturbed: &mut u32,
+    disturbed: &mut bool,
 ) -> Result<(ExitStatus, Vec<u8>), TaskError> {
     let (status, printed) = capture(command, limit)?;
     if status.code() != Some(CODE_DISTURBED) {
         return Ok((status, printed));
     }
-    *disturbed += 1;
+    *disturbed = true;
     anstream::println!("this machine stalled during the drill; repeating it once");
     capture(command, limit)
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde requires a reference"
-)]
-fn is_zero(number: &u32) -> bool {
-    *number == 0
 }
 
 /// Reads the measurements that tests wrote to a file, one line of JSON each.
@@ -284,41 +240,33 @@ fn numbers(mut measured: serde_json::Value) -> serde_json::Value {
 }
 
 impl Report {
-    fn path(part: &str) -> PathBuf {
-        reports().join(format!("{part}.json"))
-    }
+    /// Returns one line for the part, and one for each failure, repetition or skipped check.
+    fn summary(&self) -> String {
+        let is_complete = |item: &&Item| item.passed && item.left_out.is_empty();
+        let passed = self.items.iter().filter(is_complete).count();
+        let mut text = format!(
+            "{}: {passed} of {} items passed\n",
+            self.part,
+            self.items.len()
+        );
 
-    /// Returns the report of the last run with this program, or a new one.
-    fn open(part: &str, program: &ProgramId) -> Self {
-        let earlier = fs::read(Self::path(part))
-            .ok()
-            .and_then(|json| serde_json::from_slice::<Self>(&json).ok())
-            .filter(|report| report.program == *program);
-        Self {
-            machine: machine(),
-            program: program.clone(),
-            ..earlier.unwrap_or_default()
+        for item in &self.items {
+            let Item { name, command, .. } = item;
+            if !item.passed {
+                text += &format!("  FAILED: {name}; repeat it with: {command}\n");
+            }
+            if item.disturbed {
+                text += &format!("  repeated, because the machine stalled: {name}\n");
+            }
+            for line in &item.left_out {
+                text += &format!("  skipped in {name}: {line}\n");
+            }
         }
+        text
     }
 
-    /// Writes the results so far into the part's row, together with a further change.
-    fn publish(
-        &self,
-        part: &str,
-        total: usize,
-        change: impl FnOnce(&mut page::Row),
-    ) -> Result<(), TaskError> {
-        let seconds = self.items.values().map(|item| item.seconds).sum();
-        page::record(part, &self.program, |row| {
-            row.total = total;
-            row.passed = self.items.values().filter(|item| item.is_done()).count();
-            row.minutes = Duration::from_secs_f64(seconds).as_secs().div_ceil(60);
-            change(row);
-        })
-    }
-
-    fn save(&self, part: &str) -> Result<(), TaskError> {
-        let path = Self::path(part);
+    fn save(&self) -> Result<(), TaskError> {
+        let path = reports().join(format!("{}.json", self.part));
         let failed = |source| TaskError::File {
             path: path.clone(),
             source,
@@ -334,6 +282,46 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_summary_hides_no_failure_repetition_or_skipped_check() {
+        let passed = |name: &str| Item {
+            name: name.to_owned(),
+            passed: true,
+            seconds: 1.0,
+            command: "twinsite sim --first 7".to_owned(),
+            left_out: Vec::new(),
+            disturbed: false,
+            measured: None,
+        };
+        let items = vec![
+            Item {
+                passed: false,
+                ..passed("seeds")
+            },
+            Item {
+                disturbed: true,
+                ..passed("drill")
+            },
+            Item {
+                left_out: vec!["no root".to_owned()],
+                ..passed("labs")
+            },
+        ];
+        let report = Report {
+            part: "part".to_owned(),
+            machine: String::new(),
+            items,
+        };
+
+        let expected = [
+            "part: 1 of 3 items passed",
+            "  FAILED: seeds; repeat it with: twinsite sim --first 7",
+            "  repeated, because the machine stalled: drill",
+            "  skipped in labs: no root",
+        ];
+        assert_eq!(report.summary().lines().collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
     fn only_a_disturbed_drill_is_repeated_and_only_once() {
         for (code, runs) in [(0, 1), (1, 1), (CODE_DISTURBED, 2)] {
             let log = tempfile::NamedTempFile::new().unwrap();
@@ -341,7 +329,7 @@ mod tests {
             drill
                 .args(["-c", &format!("echo >> \"$0\"; exit {code}")])
                 .arg(log.path());
-            let (status, _) = run_drill(&mut drill, Duration::from_mins(1), &mut 0).unwrap();
+            let (status, _) = run_drill(&mut drill, Duration::from_mins(1), &mut false).unwrap();
             assert_eq!(
                 (status.code(), fs::read(log.path()).unwrap().len()),
                 (Some(code), runs)

@@ -84,21 +84,14 @@ fn publish_benchmark(name: &str, results: &str) -> Result<(), TaskError> {
     let version = env!("CARGO_PKG_VERSION");
     let commit = revision();
 
-    rewrite_results(&format!("{BENCHMARK_PAGES}/{name}.md"), |_| {
-        format!("Program: twinsite {version}, built from commit {commit}.\n\n{results}")
-    })
+    let results = format!("Program: twinsite {version}, built from commit {commit}.\n\n{results}");
+    let path = root().join(BENCHMARK_PAGES).join(format!("{name}.md"));
+    write(&path, &with_results(&read(&path)?, &results))
 }
 
-/// Replaces the results of a page, whose path begins at the project's root. `update` gets the
-/// present results.
-pub fn rewrite_results(page: &str, update: impl FnOnce(&str) -> String) -> Result<(), TaskError> {
-    let path = root().join(page);
-    write(&path, &with_results(&read(&path)?, update))
-}
-
-fn with_results(page: &str, update: impl FnOnce(&str) -> String) -> String {
-    let (introduction, results) = page.split_once(RESULTS_HEADING).unwrap_or((page, ""));
-    format!("{introduction}{RESULTS_HEADING}\n{}", update(results))
+fn with_results(page: &str, results: &str) -> String {
+    let (introduction, _) = page.split_once(RESULTS_HEADING).unwrap_or((page, ""));
+    format!("{introduction}{RESULTS_HEADING}\n{results}")
 }
 
 #[cfg(test)]
@@ -106,7 +99,7 @@ mod tests {
     #[test]
     fn new_results_keep_the_introduction() {
         assert_eq!(
-            super::with_results("# A\n\n## Results\n\nold\n", |_| "new\n".to_owned()),
+            super::with_results("# A\n\n## Results\n\nold\n", "new\n"),
             "# A\n\n## Results\n\nnew\n"
         );
     }
