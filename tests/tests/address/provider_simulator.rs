@@ -97,7 +97,8 @@ fn faults_are_injected_shown_and_cleared_from_the_cli() {
             "fault 1: down for=10m"
         );
         let moved = [
-            "trouble",
+            "fault",
+            "add",
             "move-by-hand",
             "address=198.51.100.7",
             "to=ns3000002.ip-203-0-113.eu",
@@ -115,9 +116,9 @@ fn faults_are_injected_shown_and_cleared_from_the_cli() {
         );
 
         for (arguments, code, expected) in [
-            (&["trouble", "rain"][..], 2, "rain"),
-            (&["trouble", "errors", "status=418"], 1, "418"),
-            (&["heal", "9"], 1, "no fault 9"),
+            (&["fault", "add", "rain"][..], 2, "rain"),
+            (&["fault", "add", "errors", "status=418"], 1, "418"),
+            (&["fault", "clear", "9"], 1, "no fault 9"),
             (&["end-task", "9"], 1, "no unfinished task 9"),
         ] {
             let output = simulator.ask(arguments);

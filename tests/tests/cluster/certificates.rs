@@ -269,7 +269,7 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     // The CA itself expires on day 3,650.
     for day in [770, 1_500, 2_200, 2_900, 3_600, 4_300] {
         years.set_clock(day);
-        let renewed = years.must(&["certificates", "renew", "--folder", "meet"]);
+        let renewed = years.must(&["credentials", "renew", "--folder", "meet"]);
         assert_eq!(
             renewed.matches(": in use, until ").count(),
             3,
@@ -334,7 +334,7 @@ fn renewal_at_the_alarm_keeps_failover_working_on_day_900() {
             years.set_clock(day);
             if years.wait_until_served(3)["certificates_due"][0].is_string() {
                 wait_until("the alarm", SOON, || years.has_certificate_alarm());
-                years.must(&["certificates", "renew", "--folder", "meet"]);
+                years.must(&["credentials", "renew", "--folder", "meet"]);
                 wait_until("the end of the alarm", SOON, || {
                     !years.has_certificate_alarm()
                 });

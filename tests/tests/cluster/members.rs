@@ -62,7 +62,7 @@ async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
     refused.assert_one_line(&["id 1 is gra-1: give the new node an id that was never used"]);
 
     let serial = |node: &str| {
-        let listed = lab.ask(&["certificates", "list", "--json"]).json();
+        let listed = lab.ask(&["credentials", "list", "--json"]).json();
         let found = listed
             .as_array()
             .unwrap()
@@ -75,16 +75,16 @@ async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
         serial("wit-1").is_some()
     });
     let serial = serial("wit-1").unwrap();
-    lab.ask(&["certificates", "withdraw", &serial])
+    lab.ask(&["credentials", "withdraw", &serial])
         .assert_one_line(&["wit-1 uses this certificate now"]);
-    lab.ask(&["certificates", "withdraw", &serial[..serial.len() - 1]])
+    lab.ask(&["credentials", "withdraw", &serial[..serial.len() - 1]])
         .assert_one_line(&["no known certificate", "--force"]);
-    lab.ask(&["certificates", "withdraw", "ada", "--force"])
+    lab.ask(&["credentials", "withdraw", "ada", "--force"])
         .assert_one_line(&["known name", "--folder"]);
     // Succeeds only after every node has reported support for the format.
     wait_until("the withdrawal", SOON, || {
         lab.ask(&[
-            "certificates",
+            "credentials",
             "withdraw",
             &serial,
             "--force",

@@ -147,7 +147,7 @@ async fn withdrawal_ends_the_streams_and_the_drill_of_the_holder() {
         .assert_success()
         .out
         .replace("serial=", "");
-    lab.ask(&["certificates", "withdraw", serial.trim()])
+    lab.ask(&["credentials", "withdraw", serial.trim()])
         .assert_success();
 
     assert_denied("Watch", watch.into_inner()).await;

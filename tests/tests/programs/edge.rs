@@ -39,7 +39,7 @@ fn an_edge_node_forwards_only_within_its_own_role() {
     let [file_name, folder_name] = [&file, &folder].map(|path| path.to_str().unwrap());
     run(&["init", "--spec", file_name, "--out", folder_name]).assert_success();
     run(&[
-        "certificates",
+        "credentials",
         "issue",
         "eva",
         "--role",

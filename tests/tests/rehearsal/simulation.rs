@@ -20,12 +20,4 @@ fn twenty_seeds_pass_with_the_same_trace_in_every_process() {
         .json()
     });
     assert_eq!(one["trace"].as_str().unwrap(), other["trace"]);
-
-    // Scripts may read the counter by its former name.
-    let count = |who: &str| {
-        one["counts"][format!("hosts that {who} did not reach")]
-            .as_u64()
-            .unwrap()
-    };
-    assert_eq!(count("strangers"), count("clients"));
 }

@@ -67,7 +67,6 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Adapt(arguments) => configure::adapt::run(&arguments),
         CliCommand::Init(arguments) => administer::bootstrap::init(&arguments),
         CliCommand::Deploy(arguments) => deploy::run(&arguments),
-        CliCommand::Certify(arguments) => administer::bootstrap::certify(&arguments),
         CliCommand::Restore(arguments) => {
             administer::restore_guard::refuse(&arguments.folder)?;
             administer::backup::restore(&arguments)

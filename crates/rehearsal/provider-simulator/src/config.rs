@@ -53,7 +53,7 @@ pub struct Config {
     pub ovh: OvhAccessConfig,
     /// Credentials for Hetzner's Robot.
     pub robot: RobotConfig,
-    #[serde(rename = "fault", alias = "trouble")]
+    #[serde(rename = "fault")]
     pub faults: Vec<ScheduledApiFault>,
 }
 

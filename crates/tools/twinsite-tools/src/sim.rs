@@ -171,24 +171,12 @@ fn many(arguments: &SimArguments) -> Result<Exit, CliError> {
     })
 }
 
-/// Released keys of `counts`, each with the present name of its counter. The JSON has both.
-const FORMER_COUNTS: [(&str, &str); 1] = [(
-    "hosts that strangers did not reach",
-    "hosts that clients did not reach",
-)];
-
 fn as_json(found: &SweepReport, first: u64, seconds: f64) -> serde_json::Value {
     let violations: Vec<_> = found
         .violations
         .iter()
         .map(|(seed, violation)| json!({ "seed": seed, "violation": violation.to_string() }))
         .collect();
-    let mut counts = found.counts.clone();
-    counts.extend(
-        FORMER_COUNTS
-            .iter()
-            .filter_map(|(former, now)| Some((*former, *found.counts.get(now)?))),
-    );
 
     json!({
         "seeds": found.seeds,
@@ -196,7 +184,7 @@ fn as_json(found: &SweepReport, first: u64, seconds: f64) -> serde_json::Value {
         "unfinished": found.unfinished,
         "seconds": seconds,
         "trace": format!("{:016x}", found.hash),
-        "counts": counts,
+        "counts": found.counts,
         "never": found.missing(),
         "violations": violations,
     })

@@ -245,7 +245,7 @@ pub struct RecoverArguments {
   twinsite demo --list")]
 pub struct DemoArguments {
     /// Run this scenario, print its report and exit
-    #[arg(long, alias = "exercise", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     pub scenario: Option<String>,
     /// List the scenarios that --scenario accepts
     #[arg(long)]

@@ -51,12 +51,6 @@ fn mistake(root: &Command, line: &str) -> Option<String> {
             .get_subcommands()
             .find(|inner| inner.get_name() == word)
         {
-            if inner
-                .get_about()
-                .is_some_and(|about| about.to_string().starts_with("The former name"))
-            {
-                return Some(format!("{line}: `{word}` is a former name"));
-            }
             command = inner;
         } else if command.is_subcommand_required_set()
             && word.bytes().all(|b| b.is_ascii_lowercase() || b == b'-')

@@ -2,7 +2,7 @@
 
 use super::administer::backup::{BackupArguments, RestoreArguments};
 use super::administer::bootstrap::{InitArguments, InviteArguments, JoinArguments};
-use super::administer::certificates_arguments::{CertificatesCommand, CertifyArguments};
+use super::administer::certificates_arguments::CertificatesCommand;
 use super::administer::server_certificates::ServerCertificateCommand;
 use super::administer::upgrade::UpgradeCommand;
 use super::arguments::{
@@ -106,9 +106,6 @@ pub enum CliCommand {
     Invite(InviteArguments),
     /// Fetch this host's files with a token from `twinsite invite`
     Join(JoinArguments),
-    /// The former name of `credentials issue`
-    #[command(hide = true)]
-    Certify(CertifyArguments),
     /// Update the cluster folder with the data that `twinsite restore` needs
     Backup(BackupArguments),
     /// Create the cluster again from a backup after all hosts have lost their data
@@ -248,7 +245,6 @@ A room is one meeting. An instance is a meeting server behind the proxy.")]
     #[command(
         subcommand,
         name = "credentials",
-        alias = "certificates",
         after_help = "For the HTTPS certificates that clients get, see `twinsite certificate`."
     )]
     Certificates(CertificatesCommand),
@@ -258,7 +254,7 @@ A room is one meeting. An instance is a meeting server behind the proxy.")]
     #[command(subcommand)]
     Notify(NotifyCommand),
     /// Write a support bundle (state, logs, reports; no secrets)
-    #[command(name = "support-bundle", alias = "bundle")]
+    #[command(name = "support-bundle")]
     Bundle(BundleArguments),
     /// Continue with one surviving node after the majority of the voting nodes is lost permanently
     Recover(RecoverArguments),
@@ -319,11 +315,5 @@ mod tests {
                 .count()
                 <= 32
         );
-    }
-
-    #[test]
-    fn the_former_name_of_credentials_works() {
-        let parsed = CliArguments::try_parse_from(["twinsite", "certificates", "list"]).unwrap();
-        assert!(matches!(parsed.command, CliCommand::Certificates(_)));
     }
 }

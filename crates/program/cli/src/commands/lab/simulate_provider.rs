@@ -34,14 +34,12 @@ pub(crate) async fn run(arguments: &SimulateProviderArguments) -> Result<Exit, C
             simulate(SimulatedProvider::HetznerRobot, arguments, &directory).await
         }
         SimulateProviderCommand::Status { json } => status(&directory, *json),
-        SimulateProviderCommand::Fault(FaultCommand::Add(fault))
-        | SimulateProviderCommand::Trouble(fault) => {
+        SimulateProviderCommand::Fault(FaultCommand::Add(fault)) => {
             let fault = ScheduledApiFault::from_words(&fault.kind, &fault.details)
                 .map_err(CliError::Usage)?;
             request_change(&directory, &SimulatorRequest::Fault(fault))
         }
-        SimulateProviderCommand::Fault(FaultCommand::Clear(fault))
-        | SimulateProviderCommand::Heal(fault) => {
+        SimulateProviderCommand::Fault(FaultCommand::Clear(fault)) => {
             request_change(&directory, &SimulatorRequest::Heal(fault.number))
         }
         SimulateProviderCommand::EndTask { task, status } => request_change(

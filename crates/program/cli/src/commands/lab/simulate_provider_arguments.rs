@@ -65,12 +65,6 @@ As at Hetzner, a move call returns once the address is routed, and the limit is 
     /// Inject or clear faults in the running simulator
     #[command(subcommand)]
     Fault(FaultCommand),
-    /// The former name of `fault add`
-    #[command(hide = true)]
-    Trouble(AddFaultArguments),
-    /// The former name of `fault clear`
-    #[command(hide = true)]
-    Heal(ClearFaultArguments),
     /// End a stuck task, as the provider's support would
     #[command(after_help = "Examples:
   # Cancel the task

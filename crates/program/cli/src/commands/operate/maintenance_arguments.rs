@@ -59,9 +59,6 @@ pub struct UndrainArguments {
     pub client: ClientArguments,
     /// Name of the upstream
     pub upstream: UpstreamName,
-    /// Has no effect; older scripts may still give it
-    #[arg(long, hide = true, value_name = "DURATION", value_parser = duration)]
-    pub deadline: Option<HumanDuration>,
 }
 
 /// `members`.

@@ -68,10 +68,6 @@ async fn drain(arguments: &DrainArguments) -> Result<Exit, CliError> {
 
 async fn undrain(arguments: &UndrainArguments) -> Result<Exit, CliError> {
     let name = &arguments.upstream;
-    if arguments.deadline.is_some() {
-        anstream::eprintln!("warning: --deadline has no effect here; the drain ends now");
-    }
-
     let client = connect(&arguments.client)?;
     let revision = client.set_drain(name, false, None).await?;
     let text = format!("{name} takes new clients again");
