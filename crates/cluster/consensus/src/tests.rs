@@ -14,6 +14,7 @@ mod freshness;
 mod grpc;
 mod harness;
 mod membership;
+mod released;
 mod stalled_disk;
 mod storage;
 mod timing_change;

@@ -67,6 +67,8 @@ impl Format {
     pub const ONE_SITE: Self = Self(20);
     /// The newest format that this program reads and writes.
     pub const NEWEST: Self = Self::ONE_SITE;
+    /// The format of the previous release, beside which this program runs during an upgrade.
+    pub const PREVIOUS: Self = Self(Self::NEWEST.0 - 1);
 
     /// Returns the newest format that a version of the program reads: 18 for `0.18.2`. Returns
     /// `None` for a version whose number does not tell.
