@@ -187,16 +187,31 @@ mod sample {
             return;
         };
         let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
-        let breaking = |input: &Path| {
+        let released = proto.join("released.binpb");
+        let breaking = |newer: &Path, older: &Path| {
             let mut buf = Command::new(packages.join("node_modules/.bin/buf"));
-            buf.arg("breaking")
-                .arg(input)
-                .arg("--against")
-                .arg(proto.join("released.binpb"));
+            buf.arg("breaking").arg(newer).arg("--against").arg(older);
             buf.env("BUF_CACHE_DIR", packages.join("buf-cache"));
             run_command(buf)
         };
-        breaking(&proto).assert_success();
+        breaking(&proto, &released).assert_success();
+
+        // A release must not find the stored API outdated, so an addition renews it at once.
+        let mut build = Command::new(packages.join("node_modules/.bin/buf"));
+        let folder = tempfile::tempdir().unwrap();
+        let present = folder.path().join("present.binpb");
+        build
+            .args(["build", "--path", "twinsite/v1", "--output"])
+            .arg(&present);
+        build
+            .current_dir(&proto)
+            .env("BUF_CACHE_DIR", packages.join("buf-cache"));
+        run_command(build).assert_success();
+        let unguarded = breaking(&released, &present);
+        assert_eq!(
+            unguarded.code, 0,
+            "renew proto/released.binpb, as HACKING.md says: {unguarded:?}"
+        );
 
         // The check itself must notice a removed method.
         let copy = tempfile::tempdir().unwrap();
@@ -217,7 +232,7 @@ mod sample {
                 .replace("rpc Explain(", "rpc Describe("),
         )
         .unwrap();
-        let output = breaking(copy.path());
+        let output = breaking(copy.path(), &released);
         assert!(
             output.code == 100 && output.out.contains("Explain"),
             "{output:?}"
