@@ -152,7 +152,7 @@ fn run_part(part: String, jobs: Vec<Job>) -> Result<Report, TaskError> {
 
 fn run_item(part: &str, mut job: Job) -> Item {
     let name = job.item;
-    let command = describe(&job.command);
+    let command = with_variables(&job.command);
     let limit = time_limit(job.expected);
     anstream::println!("{part}: {name}: {command} ({}) ...", about(job.expected));
 
@@ -197,6 +197,14 @@ fn run_item(part: &str, mut job: Job) -> Item {
         disturbed,
         measured,
     }
+}
+
+/// Describes a command with its variables, which have the counts and the seed of property tests.
+fn with_variables(command: &Command) -> String {
+    let variables = command
+        .get_envs()
+        .filter_map(|(name, value)| Some(format!("{}={} ", name.display(), value?.display())));
+    variables.collect::<String>() + &describe(command)
 }
 
 /// Runs a drill. Repeats it once if the machine stalled, because that result is inconclusive.
@@ -280,6 +288,13 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_printed_command_has_its_seed() {
+        let mut tests = Command::new("cargo");
+        tests.arg("test").env("PROPTEST_RNG_SEED", "7");
+        assert_eq!(with_variables(&tests), "PROPTEST_RNG_SEED=7 cargo test");
+    }
 
     #[test]
     fn the_summary_hides_no_failure_repetition_or_skipped_check() {
