@@ -43,7 +43,7 @@ pub struct KeyId(String);
 impl KeyId {
     /// Creates the identifier from a hash.
     pub fn new(hash: &[u8; 32]) -> Self {
-        Self(hash.map(|byte| format!("{byte:02x}")).concat())
+        Self(data_encoding::HEXLOWER.encode(hash))
     }
 
     /// Returns the name of the key's file in a node's key directory.

@@ -1,5 +1,6 @@
 //! Names and ids. Each has its own type, so that they cannot be confused.
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -339,7 +340,7 @@ impl RoomKey {
 
 impl fmt::Display for RoomKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|b| write!(f, "{b:02x}"))
+        HEXLOWER_PERMISSIVE.encode_write(&self.0, f)
     }
 }
 
@@ -357,16 +358,9 @@ pub struct RoomKeyError;
 impl FromStr for RoomKey {
     type Err = RoomKeyError;
     fn from_str(s: &str) -> Result<Self, RoomKeyError> {
-        let digits = s.as_bytes();
-        if digits.len() != 32 || !digits.iter().all(u8::is_ascii_hexdigit) {
-            return Err(RoomKeyError);
-        }
-        let mut key = [0; 16];
-        for (byte, pair) in key.iter_mut().zip(digits.chunks_exact(2)) {
-            let pair = std::str::from_utf8(pair).map_err(|_| RoomKeyError)?;
-            *byte = u8::from_str_radix(pair, 16).map_err(|_| RoomKeyError)?;
-        }
-        Ok(Self(key))
+        let bytes = HEXLOWER_PERMISSIVE.decode(s.as_bytes());
+        let key = bytes.ok().and_then(|bytes| bytes.try_into().ok());
+        key.map(Self).ok_or(RoomKeyError)
     }
 }
 

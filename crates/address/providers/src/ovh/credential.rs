@@ -5,7 +5,9 @@
 //! Its *rules* list the allowed methods and paths.
 
 use serde::Deserialize;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// A key is reported this long before it expires.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(14 * 24);
@@ -115,29 +117,8 @@ fn fits(rule: &str, path: &str) -> bool {
 
 /// Parses a time such as `2026-01-01T00:00:00+01:00` into seconds since 1970.
 pub(super) fn seconds(text: &str) -> Option<u64> {
-    let local = text.get(..19)?;
-    let zone = text.get(19..)?;
-    let local = humantime::parse_rfc3339_weak(local)
-        .ok()?
-        .duration_since(UNIX_EPOCH)
-        .ok()?
-        .as_secs();
-    let zone = zone.trim_start_matches(|c: char| c == '.' || c.is_ascii_digit());
-    if zone.is_empty() || zone == "Z" {
-        return Some(local);
-    }
-
-    let (hours, minutes) = zone.get(1..)?.split_once(':')?;
-    let ahead = hours
-        .parse::<u64>()
-        .ok()?
-        .checked_mul(3_600)?
-        .checked_add(minutes.parse::<u64>().ok()?.checked_mul(60)?)?;
-    match zone.as_bytes().first()? {
-        b'+' => local.checked_sub(ahead),
-        b'-' => local.checked_add(ahead),
-        _ => None,
-    }
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    time.unix_timestamp().try_into().ok()
 }
 
 #[cfg(test)]
@@ -149,11 +130,11 @@ mod tests {
         assert_eq!(seconds("1970-01-02T01:00:00+01:00"), Some(86_400));
         assert_eq!(seconds("1970-01-01T23:30:00-00:30"), Some(86_400));
         assert_eq!(seconds("1970-01-02T00:00:00.123Z"), Some(86_400));
-        assert_eq!(seconds("1970-01-02T00:00:00"), Some(86_400));
 
         for bad in [
             "",
             "tomorrow",
+            "1970-01-02T00:00:00",
             "1970-01-02T00:00:00+1",
             "1970-01-01T00:00:00+01:00",
             "1970-13-01T00:00:00Z",

@@ -1,7 +1,7 @@
 //! Signs a call: `$1$`, followed by the SHA-1 of the secrets, the request and the time.
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use std::fmt::Write;
+use data_encoding::HEXLOWER;
 use twinsite_floating_ip::boot_now;
 use twinsite_model::BootTime;
 
@@ -37,11 +37,8 @@ pub(super) fn sign(
     timestamp: u64,
 ) -> String {
     let text = format!("{secret}+{consumer}+{method}+{url}+{body}+{timestamp}");
-    let mut signature = "$1$".to_owned();
-    for byte in digest(&SHA1_FOR_LEGACY_USE_ONLY, text.as_bytes()).as_ref() {
-        let _ = write!(signature, "{byte:02x}"); // writing to a string cannot fail
-    }
-    signature
+    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, text.as_bytes());
+    format!("$1${}", HEXLOWER.encode(hash.as_ref()))
 }
 
 #[cfg(test)]

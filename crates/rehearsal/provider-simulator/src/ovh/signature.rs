@@ -3,7 +3,7 @@
 
 use crate::secret::SimulatorSecret;
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use std::fmt::Write;
+use data_encoding::HEXLOWER;
 
 /// Computes the expected signature of a call.
 pub(crate) fn signature(
@@ -19,11 +19,8 @@ pub(crate) fn signature(
     let mut signed = format!("{application_secret}+{consumer_key}+{method}+{url}+").into_bytes();
     signed.extend_from_slice(body);
     signed.extend_from_slice(format!("+{timestamp}").as_bytes());
-    let mut signature = "$1$".to_owned();
-    for byte in digest(&SHA1_FOR_LEGACY_USE_ONLY, &signed).as_ref() {
-        write!(signature, "{byte:02x}").ok(); // writing to a string cannot fail
-    }
-    signature
+    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, &signed);
+    format!("$1${}", HEXLOWER.encode(hash.as_ref()))
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use crate::bootstrap::{ClusterFolder, HOST_COOKIE_SECRET, REDIS_CONFIG, holds_only_logins};
 use crate::commands::render::{deployed_config_js, instance_files};
 use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -278,9 +278,5 @@ impl WantedFile {
 
 /// Returns the SHA-256 of some bytes, as `sha256sum` prints it.
 pub(super) fn checksum(content: &[u8]) -> String {
-    let mut text = String::new();
-    for byte in digest(&SHA256, content).as_ref() {
-        let _ = write!(text, "{byte:02x}"); // writing to a string cannot fail
-    }
-    text
+    HEXLOWER.encode(digest(&SHA256, content).as_ref())
 }

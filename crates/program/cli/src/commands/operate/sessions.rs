@@ -68,10 +68,7 @@ async fn list(arguments: &ClientArguments) -> Result<Exit, CliError> {
     let pins = client.pins().await?;
     let nodes = client.connections().await?;
 
-    let key = |room: &[u8]| {
-        room.iter()
-            .fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
-    };
+    let key = |room: &[u8]| data_encoding::HEXLOWER.encode(room);
 
     if arguments.json {
         let rooms = pins.iter().map(|pin| {
