@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use twinsite_atomic_file::Draft;
 use twinsite_floating_ip::HandshakeHold;
 
 /// The file in the data directory, with one socket address on each line.
@@ -31,9 +32,7 @@ pub fn record_waiting_ports(data: &Path, ports: &[SocketAddr]) -> io::Result<()>
     }
 
     let lines: Vec<_> = ports.iter().map(|port| format!("{port}\n")).collect();
-    let draft = data.join(FILE).with_extension("new");
-    std::fs::write(&draft, lines.concat())?;
-    std::fs::rename(draft, data.join(FILE))
+    Draft::new(&data.join(FILE), lines.concat(), 0o644)?.publish()
 }
 
 fn read(data: &Path) -> io::Result<Vec<SocketAddr>> {

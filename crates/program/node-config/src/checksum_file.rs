@@ -2,9 +2,10 @@
 //! flipped bit.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
+use twinsite_atomic_file::Draft;
 
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -19,13 +20,10 @@ pub enum ChecksumFileError {
 
 /// Replaces a file of a directory, durably. The content is one line.
 pub fn write(directory: &Path, name: &str, content: &str) -> io::Result<()> {
-    let new = directory.join(format!("{name}.new"));
-    let mut file = fs::File::create(&new)?;
-    give_to_owner_of(directory, &file)?;
-    write!(file, "{content}\n{}\n", checksum(content))?;
-    file.sync_all()?;
-    fs::rename(&new, directory.join(name))?;
-    fs::File::open(directory)?.sync_all()
+    let path = directory.join(name);
+    let draft = Draft::new(&path, format!("{content}\n{}\n", checksum(content)), 0o644)?;
+    give_to_owner_of(directory, draft.as_file())?;
+    draft.publish_durably()
 }
 
 /// Gives a file that root wrote to the directory's owner, so that the service can read it.

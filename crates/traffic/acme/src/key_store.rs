@@ -3,10 +3,11 @@
 use crate::key::PrivateKey;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use twinsite_atomic_file::Draft;
 use twinsite_model::acme::{CERTIFICATES_MAX, KeyId};
 
 /// Maximum number of stored keys. A certificate uses three, and unused ones are removed with a
@@ -43,14 +44,10 @@ impl KeyStore {
                 .mode(0o700)
                 .create(&self.directory)?;
 
-            let mut file = tempfile::NamedTempFile::new_in(&self.directory)?;
-            file.write_all(key.expose().as_bytes())?;
-            file.as_file().sync_all()?;
-            file.persist(self.path(key.id()))?;
-            self.directory
-                .ancestors()
-                .take(2)
-                .try_for_each(|directory| File::open(directory)?.sync_all())
+            Draft::new(&self.path(key.id()), key.expose(), 0o600)?.publish_durably()?;
+
+            // The directory itself may be new.
+            File::open(self.directory.join(".."))?.sync_all()
         };
 
         write().map_err(|error| {

@@ -4,11 +4,11 @@ use crate::compare::{AnnouncementDiff, StaleToken, StoredAnnouncement, compare};
 use crate::decide::Announcement;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use twinsite_atomic_file::Draft;
 use twinsite_model::UpstreamName;
 
 /// Timeout for acquiring the file lock.
@@ -202,25 +202,9 @@ fn read(path: &Path) -> Result<Option<String>, AnnounceError> {
 /// Replaces a file atomically and durably: a reader sees the old text or the new one, even after a
 /// power loss.
 fn replace(path: &Path, text: &str) -> Result<(), AnnounceError> {
-    let folder = path
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
-    let write = || {
-        // A unique name, and the usual mode of a new file, so that the meeting server can read it.
-        let permissions = Permissions::from_mode(0o644);
-        let mut new = tempfile::Builder::new()
-            .prefix(path.file_name().unwrap_or_default())
-            .suffix(".new")
-            .permissions(permissions)
-            .tempfile_in(folder)?;
-        new.write_all(text.as_bytes())?;
-        new.as_file().sync_all()?;
-        new.persist(path).map_err(|error| error.error)?;
-        File::open(folder)?.sync_all()
-    };
-
-    write().map_err(|source| AnnounceError::File {
+    // The meeting server runs as another user, and must be able to read the file.
+    let written = Draft::new(path, text, 0o644).and_then(Draft::publish_durably);
+    written.map_err(|source| AnnounceError::File {
         what: "write",
         path: path.to_owned(),
         source,

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use twinsite_atomic_file::Draft;
 use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
 use twinsite_consensus::TokioRuntime;
 use twinsite_membership::MembershipCheck;
@@ -38,10 +39,7 @@ pub(super) async fn keep_stored(data: PathBuf, check: MembershipCheck) {
         let path = data.join(FILE);
 
         // No sync is needed, because each start writes the file again.
-        let store = spawn_blocking(move || {
-            let new = path.with_added_extension("new");
-            fs::write(&new, text).and_then(|()| fs::rename(new, path))
-        });
+        let store = spawn_blocking(move || Draft::new(&path, text, 0o644)?.publish());
         if let Ok(Err(error)) = store.await {
             tracing::warn!(%error, "the exclusions could not be stored");
             sleep(RETRY_PAUSE).await;

@@ -16,6 +16,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
+use twinsite_atomic_file::Draft;
 use twinsite_drill::process_identity::ProcessIdentity;
 use twinsite_model::Profile;
 
@@ -276,7 +277,7 @@ impl LabRegistry {
         };
 
         let noted = serde_json::to_vec(&record).map_err(io::Error::from);
-        let noted = noted.and_then(|text| write_atomically(&folder.join(RECORD), &text));
+        let noted = noted.and_then(|text| Draft::new(&folder.join(RECORD), text, 0o600)?.publish());
         if let Err(source) = noted {
             self.forget(name)?;
             return Err(failed(source));
@@ -436,16 +437,4 @@ impl Drop for LabClaim {
             tracing::warn!(%error, "lab files could not be removed");
         }
     }
-}
-
-fn write_atomically(path: &Path, text: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = File::options()
-        .create(true)
-        .write(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&new)?;
-    file.write_all(text)?;
-    fs::rename(&new, path)
 }

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
+use twinsite_atomic_file::Draft;
 use twinsite_drill::scenario::response_mode::ResponseMode;
 use twinsite_drill::scenario::topology::NetworkMode;
 use twinsite_model::dial::DialRule;
@@ -152,9 +153,8 @@ impl Files {
         answers: ResponseMode,
     ) -> Result<(), FilesError> {
         let path = self.answers(instance);
-        let new = path.with_extension("new");
-        write(&new, &answers.to_string())?;
-        fs::rename(&new, &path).map_err(|source| FilesError::Write { path, source })
+        let written = Draft::new(&path, answers.to_string(), 0o644).and_then(Draft::publish);
+        written.map_err(|source| FilesError::Write { path, source })
     }
 
     pub(super) fn redis(&self) -> PathBuf {
