@@ -457,12 +457,11 @@ fn changes_between_files_import_and_acme_fail_no_request() {
         String::from_utf8_lossy(&refused.stderr).contains("convert each part"),
         "{refused:?}"
     );
-    // Two files from Windows, joined: the first has no final line feed, and the second has a byte
-    // order mark.
+    // One file from Windows, with the chain and the key.
     let key = fs::read_to_string(folder.join("imported.key")).unwrap();
     fs::write(
         folder.join("joined.pem"),
-        format!("{}\u{feff}{key}", imported.trim_end()),
+        format!("\u{feff}{imported}{key}").replace('\n', "\r\n"),
     )
     .unwrap();
     lab.run("members lead wit-1");

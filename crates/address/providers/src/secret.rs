@@ -3,11 +3,9 @@
 use crate::budget::wall_time;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use tokio::io::AsyncReadExt;
+use tokio::task::spawn_blocking;
+use twinsite_diagnostics::{FileError, SECRET_BYTES_MAX, read_secret, read_text};
 use twinsite_model::WallTime;
-
-/// Size limit of a secret, in bytes. Provider keys have a few dozen.
-const BYTES_MAX: u64 = 4_096;
 
 /// A secret in a file. The file is read on every use, so that a new secret takes effect
 /// immediately.
@@ -32,38 +30,31 @@ impl SecretFile {
 
     /// Reads the whole file, or returns a one-line error.
     pub(super) async fn read_text(&self) -> Result<String, String> {
-        let with_path = |problem: &dyn fmt::Display| format!("{}: {problem}", self.0.display());
-        let file = tokio::fs::File::open(&self.0)
+        self.read_with(|path| read_text(path, SECRET_BYTES_MAX))
             .await
-            .map_err(|error| with_path(&error))?;
-        let mut text = String::new();
-        let read = file
-            .take(BYTES_MAX + 1)
-            .read_to_string(&mut text)
-            .await
-            .map_err(|error| with_path(&error))?;
-        if read as u64 > BYTES_MAX {
-            return Err(with_path(&format!(
-                "too long for a secret; the limit is {BYTES_MAX} bytes"
-            )));
-        }
-
-        Ok(text)
     }
 
-    /// Reads the secret, or returns a one-line error.
+    /// Reads a secret that fits into a header, or returns a one-line error.
     pub(super) async fn read(&self) -> Result<String, String> {
-        let text = self.read_text().await?;
-        let secret = text.trim_start_matches('\u{feff}').trim();
-        let is_one = !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic());
-        if is_one {
-            Ok(secret.to_owned())
+        let secret = self.read_with(read_secret).await?;
+        if secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+            Ok(secret)
         } else {
-            let path = self.0.display();
             Err(format!(
-                "{path}: the file must contain only the secret, on one line"
+                "{}: the secret has a space or a character beyond ASCII; leave only the secret in \
+                 the file",
+                self.0.display()
             ))
         }
+    }
+
+    async fn read_with(
+        &self,
+        read: fn(&Path) -> Result<String, FileError>,
+    ) -> Result<String, String> {
+        let path = self.0.clone();
+        let read = spawn_blocking(move || read(&path).map_err(|error| error.to_string()));
+        read.await.map_err(|error| error.to_string())?
     }
 }
 

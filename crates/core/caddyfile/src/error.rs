@@ -24,6 +24,9 @@ pub enum SyntaxErrorKind {
          `{{$NAME}}`"
     )]
     VariableWithoutEnd,
+    /// A carriage return without a line feed, which Caddy does not take for the end of a line.
+    #[error("this line ends with CR alone; save the file with LF or CRLF")]
+    LoneCarriageReturn,
     /// An unterminated quotation.
     #[error("the quotation that begins here does not end; close it with {0}")]
     QuotationWithoutEnd(char),

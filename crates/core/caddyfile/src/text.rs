@@ -60,13 +60,18 @@ pub(crate) fn characters(
         column: 1,
     };
     let mut bytes = text.len();
-    let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let mut rest = text;
     if bytes > BYTES_MAX {
         return Err(SyntaxErrorKind::TooLong(BYTES_MAX).at(&place));
     }
 
     let mut context = Context::Space;
     while let Some(is) = rest.chars().next() {
+        let ends_line_or_file = |rest: &str| rest.is_empty() || rest.starts_with(['\r', '\n']);
+        if is == '\r' && !ends_line_or_file(&rest[1..]) {
+            return Err(SyntaxErrorKind::LoneCarriageReturn.at(&place));
+        }
+
         if let Some(named) = rest.strip_prefix("{$") {
             let end = named
                 .find('}')

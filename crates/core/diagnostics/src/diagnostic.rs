@@ -20,9 +20,9 @@ pub struct TextPosition {
 }
 
 impl TextPosition {
-    /// Returns the position of a byte offset. A byte-order mark has no column.
+    /// Returns the position of a byte offset.
     pub fn at(text: &str, offset: usize) -> Self {
-        let before = text[..text.floor_char_boundary(offset)].trim_start_matches('\u{feff}');
+        let before = &text[..text.floor_char_boundary(offset)];
         let line = before.rsplit('\n').next().unwrap_or_default();
         Self {
             line: before.matches('\n').count() + 1,
@@ -130,9 +130,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_count_characters_without_the_byte_order_mark() {
+    fn columns_count_characters() {
         assert_eq!(
-            TextPosition::at("\u{feff}é = x", 8),
+            TextPosition::at("é = x", 5),
             TextPosition { line: 1, column: 5 }
         );
         assert_eq!(

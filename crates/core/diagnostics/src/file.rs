@@ -2,7 +2,7 @@
 
 use crate::diagnostic::{Diagnostic, FileError};
 use crate::encoding::decode;
-use crate::pem::tidy_pem;
+use crate::pem::check_pem;
 use crate::toml_input::parse_toml;
 use serde::de::DeserializeOwned;
 use std::fs::File;
@@ -10,7 +10,9 @@ use std::io::{self, Read};
 use std::path::Path;
 
 /// Maximum size of a file with certificates or a key, in bytes.
-pub const PEM_BYTES_MAX: usize = 1 << 20;
+const PEM_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a file with a password, a token or a URL, in bytes.
+pub const SECRET_BYTES_MAX: usize = 4_096;
 
 /// Reads a file. Stops one byte after the limit, because pipes and devices have no size.
 pub fn read_bytes(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
@@ -25,13 +27,30 @@ pub fn read_bytes(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a file with certificates or a key, and applies [`tidy_pem`].
-pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
-    let tidy = tidy_pem(&String::from_utf8_lossy(&read_bytes(path, PEM_BYTES_MAX)?));
-    tidy.map(String::into_bytes)
-        .map_err(|problem| io::Error::new(io::ErrorKind::InvalidData, problem))
+/// Reads a file with certificates or a key, and applies [`check_pem`].
+pub fn read_pem(path: &Path) -> io::Result<String> {
+    let invalid = |problem: String| io::Error::new(io::ErrorKind::InvalidData, problem);
+    let pem = decode(&read_bytes(path, PEM_BYTES_MAX)?).map_err(|it| invalid(it.to_string()))?;
+    check_pem(&pem).map_err(|problem| invalid(problem.to_owned()))?;
+    Ok(pem)
 }
 
+/// Reads a file that holds one secret. White space around the secret is no part of it.
+pub fn read_secret(path: &Path) -> Result<String, FileError> {
+    let text = read_text(path, SECRET_BYTES_MAX)?;
+    let secret = text.trim();
+
+    let problem = if secret.is_empty() {
+        "the file is empty; write the secret into it"
+    } else if secret.contains(['\r', '\n']) {
+        "the file has several lines; leave only the secret in it"
+    } else {
+        return Ok(secret.to_owned());
+    };
+    Err(FileError::new(path.display(), Diagnostic::new(problem)))
+}
+
+/// Reads a file that a person may have written.
 pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, FileError> {
     let failed = |diagnostic| FileError::new(path.display(), diagnostic);
     let bytes = read_bytes(path, bytes_max).map_err(|error| {
@@ -52,6 +71,24 @@ pub fn read_toml<T: DeserializeOwned>(path: &Path, bytes_max: usize) -> Result<T
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secret_is_one_line_without_the_space_around_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |text: &str| {
+            std::fs::write(&file, text).unwrap();
+            read_secret(file.path()).map_err(|error| error.to_string())
+        };
+
+        assert_eq!(read("\u{feff} two words \r\n").unwrap(), "two words");
+        for (text, cause) in [(" \n", "is empty"), ("hunter2\nmore", "several lines")] {
+            let error = read(text).unwrap_err();
+            assert!(
+                error.contains(cause) && !error.contains("hunter2"),
+                "{error}"
+            );
+        }
+    }
 
     #[test]
     fn an_endless_file_is_refused_at_the_limit() {

@@ -1,39 +1,37 @@
-//! Repairs PEM files as people join them. The parser silently skips a section whose first line is
-//! not exact.
+//! Refuses PEM text of which the parser would silently skip a section. A chain without its
+//! intermediate certificate is an outage that the operator's own browser may not show.
 
-/// Returns the text with each boundary at the start of its own line. Fails if a certificate would
-/// still be skipped.
-pub fn tidy_pem(pem: &str) -> Result<String, &'static str> {
-    let mut tidy = String::new();
-    for line in pem
-        .replace('\u{feff}', "")
-        .lines()
-        .flat_map(|line| line.split('\r'))
-    {
-        let line = line.trim();
-        let separate = if line.starts_with("-----END ") {
-            &line.replace("-----BEGIN ", "\n-----BEGIN ")
-        } else {
-            line
-        };
-        tidy.extend([separate, "\n"]);
+/// Returns the lines that seem to begin a section.
+fn beginnings(pem: &str) -> impl Iterator<Item = &str> {
+    let lines = pem.split(['\n', '\r']);
+    lines.filter(|line| line.contains("-BEGIN ") && !line.starts_with('#'))
+}
+
+/// Fails if a section does not begin on a line of its own.
+pub fn check_pem(pem: &str) -> Result<(), &'static str> {
+    if beginnings(pem).all(|line| line.starts_with("-----BEGIN ")) {
+        Ok(())
+    } else {
+        Err(
+            "a line has something before `-----BEGIN`, such as a space, the end of another part \
+             or an invisible mark; begin each part on a line of its own",
+        )
     }
+}
 
-    let begins_certificate = |line: &&str| {
-        line.contains("-BEGIN ") && line.contains("CERTIFICATE-") && !line.starts_with('#')
-    };
-    if tidy
-        .lines()
-        .filter(begins_certificate)
-        .any(|line| !line.starts_with("-----BEGIN CERTIFICATE-----"))
-    {
-        return Err(
-            "a certificate does not begin with the line `-----BEGIN CERTIFICATE-----`; \
-             convert each part with `openssl x509 -in PART`, and join the results",
-        );
+/// Like [`check_pem`], for a server's chain. It also fails for a `TRUSTED CERTIFICATE`.
+pub fn check_chain(pem: &str) -> Result<(), &'static str> {
+    check_pem(pem)?;
+
+    let mut certificates = beginnings(pem).filter(|line| line.contains("CERTIFICATE-"));
+    if certificates.all(|line| line.starts_with("-----BEGIN CERTIFICATE-----")) {
+        Ok(())
+    } else {
+        Err(
+            "a certificate does not begin with the line `-----BEGIN CERTIFICATE-----`; convert \
+             each part with `openssl x509 -in PART`, and join the results",
+        )
     }
-
-    Ok(tidy)
 }
 
 #[cfg(test)]
@@ -43,31 +41,18 @@ mod tests {
     const PART: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
 
     #[test]
-    fn joined_files_are_read_whole_or_refused() {
-        for joint in ["", "\n", "\r\n\u{feff}", "\u{feff}", "\n ", "\n\t"] {
-            assert_eq!(
-                tidy_pem(&[PART, PART].join(joint)),
-                Ok(format!("{PART}\n{PART}\n")),
-                "{joint:?}"
-            );
+    fn a_part_that_does_not_begin_its_line_is_refused() {
+        for joint in ["\n", "\r\n", "\n# -----BEGIN OLD-----\n"] {
+            assert_eq!(check_chain(&[PART, PART].join(joint)), Ok(()), "{joint:?}");
         }
-
-        for second in [
-            PART.replace("CERT", "TRUSTED CERT"),
-            format!("issuer: {PART}"),
-            PART[1..].to_owned(),
-        ] {
-            assert!(tidy_pem(&format!("{PART}\n{second}")).is_err(), "{second}");
+        for joint in ["", "\r\n\u{feff}", "\n ", "\nissuer: "] {
+            assert!(check_pem(&[PART, PART].join(joint)).is_err(), "{joint:?}");
         }
-        assert!(tidy_pem(&format!("{PART}\n# {}", PART.replace('\n', "\n# "))).is_ok());
     }
 
-    proptest::proptest! {
-        #[test]
-        fn only_white_space_changes(pem in "(-----(BEGIN|END) CERTIFICATE-----|[ \r\n#Aé-]){0,12}") {
-            if let Ok(tidy) = tidy_pem(&pem) {
-                assert_eq!(tidy.replace(char::is_whitespace, ""), pem.replace(char::is_whitespace, ""));
-            }
-        }
+    #[test]
+    fn only_a_chain_refuses_a_trusted_certificate() {
+        let pem = format!("{PART}\n{}", PART.replace("CERT", "TRUSTED CERT"));
+        assert!(check_pem(&pem).is_ok() && check_chain(&pem).is_err());
     }
 }

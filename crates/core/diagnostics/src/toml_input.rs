@@ -1,7 +1,6 @@
 //! Parses TOML. Errors have the position, the key and the remedy.
 
 mod keys;
-mod syntax;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -33,12 +32,22 @@ fn diagnose(error: &toml::de::Error, text: &str) -> Diagnostic {
     let message = if keys.is_valid_syntax {
         values::explain(&problem, key.as_deref().unwrap_or_default(), line)
     } else {
-        syntax::explain(&problem, line)
+        syntax_error(&problem, line)
     };
     Diagnostic {
         position: Some(position),
         key,
         message,
         is_unknown_key: problem.starts_with(values::UNKNOWN_FIELD),
+    }
+}
+
+/// Adds a remedy to the parser's message. It names the line's first character beyond ASCII, because
+/// that may be invisible, or look like a quote or a space.
+fn syntax_error(problem: &str, line: &str) -> String {
+    let message = format!("{problem}; correct the TOML syntax here");
+    match line.chars().find(|character| !character.is_ascii()) {
+        Some(foreign) => format!("{message} (the line has U+{:04X})", u32::from(foreign)),
+        None => message,
     }
 }

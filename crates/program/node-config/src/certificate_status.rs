@@ -229,8 +229,7 @@ pub fn day(at: WallTime) -> String {
 
 /// Whether the first certificate of a PEM text names itself as its issuer.
 pub fn is_self_signed(pem: &str) -> bool {
-    let parts =
-        x509_parser::pem::Pem::iter_from_buffer(pem.trim_start_matches('\u{feff}').as_bytes());
+    let parts = x509_parser::pem::Pem::iter_from_buffer(pem.as_bytes());
     let first = parts.flatten().find(|part| part.label == "CERTIFICATE");
     first.is_some_and(|part| {
         part.parse_x509()

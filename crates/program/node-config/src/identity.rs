@@ -61,10 +61,12 @@ impl TlsCredentials {
     /// Reads the three files.
     pub fn load(tls: &TlsConfig) -> Result<Self, CredentialsError> {
         let read = |path: &Path| {
-            twinsite_connector::read_lenient_pem(path).map_err(|source| CredentialsError::Read {
-                path: path.to_owned(),
-                source,
-            })
+            twinsite_diagnostics::read_pem(path)
+                .map(String::into_bytes)
+                .map_err(|source| CredentialsError::Read {
+                    path: path.to_owned(),
+                    source,
+                })
         };
         Self {
             ca: read(&tls.ca)?,

@@ -37,7 +37,7 @@ mod trust;
 pub use connector::{ConnectError, Connector, HttpVersion, Purpose};
 pub use dns_cache::{look_up, refresh, resolve};
 pub use half_open::connect_half_open;
-pub use pem::{key_problem, pem_problem, read_lenient_pem};
+pub use pem::{key_problem, pem_problem};
 pub use proxy_header::ClientEndpoints;
 pub use request::{Io, RequestError, fetch, send_request, start_tls};
 pub use shortage::LocalShortage;

@@ -1,17 +1,7 @@
-//! Reads PEM files. The error messages never quote the file, because it may be a private key and
-//! errors are logged.
+//! Describes the errors of PEM files. The messages never quote the file, because it may be a private
+//! key and errors are logged.
 
 use rustls::pki_types::pem::Error;
-use std::io;
-use std::path::Path;
-use twinsite_diagnostics::{PEM_BYTES_MAX, read_bytes, tidy_pem};
-
-/// Reads a PEM file that is no server's chain, so that the parser may skip parts such as
-/// `TRUSTED CERTIFICATE`.
-pub fn read_lenient_pem(path: &Path) -> io::Result<Vec<u8>> {
-    let bytes = read_bytes(path, PEM_BYTES_MAX)?;
-    Ok(tidy_pem(&String::from_utf8_lossy(&bytes)).map_or(bytes, String::into_bytes))
-}
 
 /// Describes a PEM error without quoting the file.
 pub fn pem_problem(error: &Error) -> String {

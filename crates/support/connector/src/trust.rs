@@ -1,6 +1,6 @@
 //! Verification of server certificates.
 
-use crate::pem::{pem_problem, read_lenient_pem};
+use crate::pem::pem_problem;
 use crate::target::ConnectTarget;
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -112,8 +112,8 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
         path: path.to_owned(),
         problem,
     };
-    let pem = read_lenient_pem(path).map_err(|error| to_error(error.to_string()))?;
-    for certificate in CertificateDer::pem_slice_iter(&pem) {
+    let pem = twinsite_diagnostics::read_pem(path).map_err(|error| to_error(error.to_string()))?;
+    for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let certificate =
             certificate.map_err(|error| to_error(format!("not PEM: {}", pem_problem(&error))))?;
         roots

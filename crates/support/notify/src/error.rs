@@ -4,12 +4,8 @@
 #[derive(Debug, thiserror::Error)]
 pub enum DeliveryError {
     /// A secret cannot be read.
-    #[error("{file}: {problem}")]
-    Secret {
-        file: String,
-        /// The cause.
-        problem: String,
-    },
+    #[error(transparent)]
+    Secret(#[from] twinsite_diagnostics::FileError),
     /// The configuration is invalid.
     #[error("{0}")]
     Config(String),

@@ -6,12 +6,8 @@ use crate::error::DeliveryError;
 use crate::mail::{Mail, MailServer};
 use crate::message::Message;
 use crate::web;
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::Path;
-
-/// Size limit of a secret, in bytes. Webhook URLs have a few hundred.
-const SECRET_BYTES_MAX: u64 = 4_096;
+use twinsite_diagnostics::{Diagnostic, FileError, read_secret};
 
 /// A destination for notifications.
 #[derive(Debug, Clone)]
@@ -75,7 +71,7 @@ impl NotificationTarget {
                 parse_url(&secret(&topic.url_file)?).map(drop)
             }
             Self::Mail(mail) => {
-                let password = mail.password_file.as_deref().map(password).transpose()?;
+                let password = mail.password_file.as_deref().map(read_secret).transpose()?;
                 Mail::prepare(mail, password, message).map(drop)
             }
         }
@@ -93,50 +89,20 @@ impl NotificationTarget {
                 web::publish(&secret(&topic.url_file)?, token.as_deref(), message).await
             }
             Self::Mail(mail) => {
-                let password = mail.password_file.as_deref().map(password).transpose()?;
+                let password = mail.password_file.as_deref().map(read_secret).transpose()?;
                 Mail::prepare(mail, password, message)?.send().await
             }
         }
     }
 }
 
-/// Reads a file with a URL or a token.
+/// Reads a file with a URL or a token. It is read on every use, so that a new secret takes effect
+/// immediately.
 pub(crate) fn secret(path: &Path) -> Result<String, DeliveryError> {
-    read_secret(path, char::is_whitespace)
-}
-
-/// Reads a file with a password, which may contain spaces.
-fn password(path: &Path) -> Result<String, DeliveryError> {
-    read_secret(path, |character| matches!(character, '\r' | '\n'))
-}
-
-/// Reads a secret file. It is read on every use, so that a new secret takes effect immediately.
-fn read_secret(path: &Path, is_separator: fn(char) -> bool) -> Result<String, DeliveryError> {
-    let to_error = |problem: String| DeliveryError::Secret {
-        file: path.display().to_string(),
-        problem,
-    };
-
-    let read = || -> io::Result<String> {
-        let mut text = String::new();
-        File::open(path)?
-            .take(SECRET_BYTES_MAX + 1)
-            .read_to_string(&mut text)?;
-        Ok(text)
-    };
-    let text = read().map_err(|error| to_error(error.to_string()))?;
-    let secret = text.trim_start_matches('\u{feff}').trim();
-    if text.len() as u64 > SECRET_BYTES_MAX {
-        return Err(to_error(format!(
-            "the file is larger than the limit of {SECRET_BYTES_MAX} bytes"
-        )));
+    let secret = read_secret(path)?;
+    if secret.contains(char::is_whitespace) {
+        let problem = "the file has several words; leave only the URL or the token in it";
+        return Err(FileError::new(path.display(), Diagnostic::new(problem)).into());
     }
-
-    if secret.is_empty() || secret.contains(is_separator) {
-        return Err(to_error(
-            "the file must contain exactly one URL or secret, on one line".to_owned(),
-        ));
-    }
-
-    Ok(secret.to_owned())
+    Ok(secret)
 }

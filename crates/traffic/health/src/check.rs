@@ -318,10 +318,7 @@ pub(crate) fn judge_response(
         return Err(format!("answers without `{wanted}` at {}", settings.path()));
     }
 
-    let text = answer
-        .body
-        .strip_prefix("\u{feff}".as_bytes())
-        .unwrap_or(&answer.body);
+    let text = twinsite_diagnostics::without_byte_order_mark(&answer.body);
     let json: Option<serde_json::Value> = serde_json::from_slice(text).ok();
     match json.as_ref().and_then(|json| json.get("status")) {
         Some(status) if answer.status.is_success() && is_failure(status) => Err(format!(

@@ -89,10 +89,7 @@ impl ClusterFolder {
         let homes = spec.nodes.iter().map(|node| self.host(&node.name));
         let mut files = homes.map(|home| home.join(REDIS_PASSWORD));
         if let Some(file) = files.find(|file| file.exists()) {
-            return Ok(read(&file)?
-                .trim_start_matches('\u{feff}')
-                .trim()
-                .to_owned());
+            return Ok(twinsite_diagnostics::read_secret(&file)?);
         }
         self.new_secret()
     }

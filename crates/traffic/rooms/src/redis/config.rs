@@ -3,11 +3,9 @@
 use super::server::RedisServer;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
+use tokio::task::spawn_blocking;
+use twinsite_diagnostics::read_secret;
 use twinsite_model::{ClusterName, NodeId};
-
-/// Maximum size of a credential, in bytes.
-const SECRET_LENGTH_MAX: u64 = 4_096;
 
 /// The source of a credential. It is read again for every connection, so that changes take effect.
 /// The value is never stored or displayed.
@@ -16,7 +14,7 @@ pub enum SecretSource {
     /// No credential.
     #[default]
     None,
-    /// The whole content of a file, without a trailing line break.
+    /// The whole content of a file, without the white space around it.
     File(PathBuf),
     /// An environment variable; unset or empty means none.
     Environment(String),
@@ -39,27 +37,9 @@ impl SecretSource {
                 .ok()
                 .filter(|secret| !secret.is_empty())),
             Self::File(path) => {
-                let mut secret = String::new();
-                tokio::fs::File::open(path)
-                    .await?
-                    .take(SECRET_LENGTH_MAX + 1)
-                    .read_to_string(&mut secret)
-                    .await?;
-                if secret.len() as u64 > SECRET_LENGTH_MAX {
-                    let message =
-                        format!("the file is larger than the limit of {SECRET_LENGTH_MAX} bytes");
-                    return Err(std::io::Error::new(
-                        std::io::ErrorKind::FileTooLarge,
-                        message,
-                    ));
-                }
-
-                Ok(Some(
-                    secret
-                        .trim_start_matches('\u{feff}')
-                        .trim_end_matches(['\r', '\n'])
-                        .to_owned(),
-                ))
+                let path = path.clone();
+                let secret = spawn_blocking(move || read_secret(&path)).await?;
+                secret.map(Some).map_err(std::io::Error::other)
             }
         }
     }

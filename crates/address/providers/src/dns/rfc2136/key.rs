@@ -68,10 +68,8 @@ const SECRET_KEYWORDS: [&str; 2] = ["secret", "secret:"];
 
 /// Returns the words of BIND's or Knot's configuration, without its comments.
 fn words(text: &str) -> Vec<&str> {
-    let is_separator = |c: char| c.is_whitespace() || "\"';{}\u{feff}".contains(c);
-    let lines = text
-        .lines()
-        .map(|line| line.trim_start_matches('\u{feff}').trim_start());
+    let is_separator = |c: char| c.is_whitespace() || "\"';{}".contains(c);
+    let lines = text.lines().map(str::trim_start);
     lines
         .filter(|line| !line.starts_with('#') && !line.starts_with("//"))
         .flat_map(|line| line.split(is_separator))
@@ -96,11 +94,6 @@ fn from_statements<'a>(words: &[&'a str]) -> Option<[&'a str; 3]> {
 
 /// Returns the parts of `ALGORITHM:NAME:SECRET`, the form that `nsupdate -y` takes.
 fn from_one_line(text: &str) -> Option<[&str; 3]> {
-    let parts: Vec<_> = text
-        .trim_start_matches('\u{feff}')
-        .trim()
-        .trim_matches(['"', '\''])
-        .split(':')
-        .collect();
+    let parts: Vec<_> = text.trim().trim_matches(['"', '\'']).split(':').collect();
     parts.try_into().ok()
 }

@@ -209,7 +209,7 @@ async fn each_txt_value_is_added_once_and_removed_alone() {
 fn keys_are_read_as_the_tools_write_them() {
     for text in [
         KEY,
-        "\u{feff}HMAC-SHA256:Twinsite.:c2VjcmV0\r\n",
+        "HMAC-SHA256:Twinsite.:c2VjcmV0\r\n",
         "key \"twinsite\" {\n\talgorithm hmac-sha256;\n\tsecret \"c2VjcmV0\";\n};\n",
         "# hmac-sha256:twinsite:c2VjcmV0\nkey:\n  - id: twinsite\n    algorithm: hmac-sha256\n    \
          secret: c2VjcmV0\n",

@@ -2,13 +2,10 @@
 
 use super::findings::Findings;
 use std::path::Path;
-use twinsite_diagnostics::read_text;
+use twinsite_diagnostics::{SECRET_BYTES_MAX, read_text};
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::founding;
 use twinsite_node_config::known_spec::KnownSpec;
-
-/// Maximum size of a file with a password, token or URL.
-const SECRET_BYTES_MAX: usize = 4_096;
 
 pub(super) fn check_files(loaded: &HostConfig) -> Findings {
     Findings {
@@ -45,6 +42,6 @@ mod tests {
         };
         assert_eq!(problem(&[b'a'; 4_096]), None);
         assert!(problem(&[b'a'; 4_097]).unwrap().contains("4096 bytes"));
-        assert!(problem(b"\xff\xfea\0").unwrap().contains("UTF-16"));
+        assert!(problem(b"a\0b\0").unwrap().contains("UTF-8"));
     }
 }

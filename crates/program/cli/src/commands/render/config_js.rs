@@ -16,8 +16,6 @@ const TEMPLATE: &str = include_str!("config.js");
 const ENDPOINT: &str = "127.0.0.1:7103";
 /// The Redis port given in the meeting service's documentation.
 const REDIS_PORT: u16 = 6_379;
-/// Maximum size of the file with the cookie secret.
-const SECRET_BYTES_MAX: usize = 4_096;
 
 pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fragment, CliError> {
     let ports = known.plan()?.ports(&upstream.name).ok_or_else(|| {
@@ -126,14 +124,7 @@ fn cookie_secret(known: &RenderInput) -> Result<Option<String>, CliError> {
         return Ok(None);
     }
 
-    let text = twinsite_diagnostics::read_text(&path, SECRET_BYTES_MAX)?;
-    match text.trim() {
-        "" => Err(CliError::Usage(format!(
-            "{} is empty; write a secret into cookie.secret in the cluster's folder",
-            path.display()
-        ))),
-        secret => Ok(Some(secret.to_owned())),
-    }
+    Ok(Some(twinsite_diagnostics::read_secret(&path)?))
 }
 
 fn endpoint(known: &RenderInput) -> Value {

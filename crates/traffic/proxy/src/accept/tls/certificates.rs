@@ -80,12 +80,12 @@ impl LoadedCertificate {
         let (hosts, [begins, expires]) =
             names_and_times(leaf).map_err(|problem| content_error(chain_path, problem))?;
 
-        let pem = twinsite_connector::read_lenient_pem(key_path).map_err(|source| {
-            CertificateError::Read {
+        let pem = twinsite_diagnostics::read_pem(key_path)
+            .map(String::into_bytes)
+            .map_err(|source| CertificateError::Read {
                 path: key_path.to_owned(),
                 source,
-            }
-        })?;
+            })?;
         let key = PrivateKeyDer::from_pem_slice(&pem)
             .map_err(|error| content_error(key_path, key_problem(&pem, &error)))?;
 
@@ -126,7 +126,11 @@ impl LoadedCertificate {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
-    twinsite_diagnostics::read_pem(path).map_err(|source| CertificateError::Read {
+    let chain = twinsite_diagnostics::read_pem(path).and_then(|pem| {
+        twinsite_diagnostics::check_chain(&pem).map_err(std::io::Error::other)?;
+        Ok(pem.into_bytes())
+    });
+    chain.map_err(|source| CertificateError::Read {
         path: path.to_owned(),
         source,
     })
@@ -357,9 +361,14 @@ pub(super) mod tests {
         let issuer = written(&folder, "issuer", &["b.example"]);
         let [first, second] =
             [&own.chain, &issuer.chain].map(|path| fs::read_to_string(path).unwrap());
-        for joint in ["", "\n\u{feff}", "\n "] {
+        let joined_with = |joint| {
             fs::write(&own.chain, [first.trim_end(), &second].join(joint)).unwrap();
-            assert_eq!(loaded(&own).unwrap().certified.cert.len(), 2, "{joint:?}");
+            loaded(&own)
+        };
+        assert_eq!(joined_with("\r\n").unwrap().certified.cert.len(), 2);
+        for joint in ["", "\n\u{feff}", "\n "] {
+            let error = joined_with(joint).unwrap_err().to_string();
+            assert!(error.contains("a line of its own"), "{error}");
         }
 
         fs::write(

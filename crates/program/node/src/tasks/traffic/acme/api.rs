@@ -158,12 +158,13 @@ impl NodeBackend {
         self.require_leader()?;
         let ordered = ordered(&self.shared.node.raft.state())?;
         let now = TokioRuntime::wall_now();
-        let tidy = |pem: &str| {
-            twinsite_diagnostics::tidy_pem(pem).map_err(|problem| invalid(problem.to_owned()))
-        };
-        let key = PrivateKey::from_pem(tidy(&key)?)
-            .map_err(|problem| invalid(format!("key: {problem}")))?;
-        let (hosts, certificate) = read_chain(&tidy(chain)?, &key, now).map_err(invalid)?;
+        let checked =
+            twinsite_diagnostics::check_chain(chain).and(twinsite_diagnostics::check_pem(&key));
+        checked.map_err(|problem| invalid(problem.to_owned()))?;
+
+        let key =
+            PrivateKey::from_pem(key).map_err(|problem| invalid(format!("key: {problem}")))?;
+        let (hosts, certificate) = read_chain(chain, &key, now).map_err(invalid)?;
         if certificate.begins > now {
             return Err(invalid(format!(
                 "the certificate is not valid until {}: import it then",
