@@ -43,8 +43,16 @@ struct Cluster {
 impl Cluster {
     /// Returns a cluster with the sample specification, in which node N has incarnation 10·N.
     fn new() -> Self {
+        Self::in_format(Format::NEWEST)
+    }
+
+    /// Like [`Self::new`], for a test of an old format's rule.
+    fn in_format(format: Format) -> Self {
         let mut cluster = Self {
-            state: State::default(),
+            state: State {
+                format,
+                ..State::default()
+            },
             index: 0,
             wall: 1_000,
         };
@@ -160,7 +168,7 @@ fn record_incarnation(node: u64, incarnation: u64) -> Command {
     Command::RecordIncarnation {
         node: NodeId(node),
         incarnation: Incarnation(incarnation),
-        format_max: Format(1),
+        format_max: Format::NEWEST,
         version: "0.1.0".to_owned(),
     }
 }

@@ -6,7 +6,6 @@ use crate::samples::{hosts, issued_certificate};
 
 pub(super) fn cluster() -> Cluster {
     let mut cluster = Cluster::new();
-    cluster.state.format = Format::WEB;
     cluster.done(Command::ApplySpec {
         spec: Arc::new(samples::spec_with_acme()),
     });
@@ -118,11 +117,6 @@ fn an_authority_error_lasts_until_a_check_passes_or_the_authority_is_removed() {
             error,
         })
     };
-    assert!(
-        cluster.propose(set(1, Some("expired"))).result.is_err(),
-        "earlier formats lack the command"
-    );
-    cluster.state.format = Format::FOUNDING;
     cluster.refused(set(2, Some("expired")), &Refusal::NotIssuer(NodeId(2)));
     cluster.done(set(1, Some("expired")));
     cluster.unchanged(set(1, Some("expired")));

@@ -18,7 +18,6 @@ fn site(cluster: &Cluster) -> Option<&str> {
 #[test]
 fn the_site_outlasts_changes_that_keep_its_upstreams() {
     let mut cluster = Cluster::new();
-    cluster.state.format = Format::ONE_SITE;
     cluster.done(apply(|_| {}));
     assert_eq!(site(&cluster), Some("gra"));
 

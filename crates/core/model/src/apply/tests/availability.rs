@@ -10,10 +10,9 @@ use crate::operation::{Outcome, Reason, Step, StepResult};
 use crate::spec::FloatingIpSpec;
 use crate::time::WallTime;
 
-/// A cluster that has agreed on format 9, with the address at node 1.
+/// A cluster with the address at node 1.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::new();
-    cluster.state.format = Format::AVAILABILITY;
     cluster.move_to(OperationKind::Placement, 1);
     cluster
 }

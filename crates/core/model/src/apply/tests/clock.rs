@@ -9,7 +9,6 @@ const YEAR: u64 = 365 * 24 * 3_600_000;
 
 fn paused_cluster(ahead: u64) -> Cluster {
     let mut cluster = Cluster::new();
-    cluster.state.format = Format::FOUNDING;
     cluster.move_to(OperationKind::Placement, 1);
     cluster.wall += 60_000 + ahead;
     cluster.done(Command::Pause {

@@ -15,13 +15,6 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_mins(1);
 
-/// Returns a cluster whose format supports drills.
-fn cluster() -> Cluster {
-    let mut cluster = Cluster::new();
-    cluster.state.format = Format::DRILLS;
-    cluster
-}
-
 fn begin(cluster: &Cluster, timeout: Duration) -> Command {
     Command::BeginDrill {
         name: "switchover-and-back".to_owned(),
@@ -57,7 +50,7 @@ fn blocked(cluster: &mut Cluster, timeout: Duration) -> DrillBlock {
 
 #[test]
 fn a_drill_begins_is_stopped_and_ends() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     let command = begin(&cluster, MINUTE);
     let events = cluster.done(command);
     let drill = DrillId(cluster.index);
@@ -118,7 +111,7 @@ fn a_drill_begins_is_stopped_and_ends() {
 
 #[test]
 fn one_drill_at_a_time_on_a_live_node() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     let drill = start_drill(&mut cluster);
     let second = begin(&cluster, MINUTE);
     cluster.refused(second, &Refusal::DrillRunning(drill));
@@ -126,7 +119,7 @@ fn one_drill_at_a_time_on_a_live_node() {
     cluster.done(Command::RecordIncarnation {
         node: NodeId(3),
         incarnation: Incarnation(31),
-        format_max: Format::DRILLS,
+        format_max: Format::NEWEST,
         version: String::new(),
     });
     let late = begin(&cluster, MINUTE);
@@ -135,7 +128,7 @@ fn one_drill_at_a_time_on_a_live_node() {
 
 #[test]
 fn moves_block_drills_but_drills_do_not_block_moves() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     let operation = cluster.begin(OperationKind::Placement, 1);
     assert_eq!(blocked(&mut cluster, MINUTE), DrillBlock::Moving(operation));
 
@@ -161,7 +154,7 @@ fn moves_block_drills_but_drills_do_not_block_moves() {
 
 #[test]
 fn a_pause_blocks_drills() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     let until = WallTime(cluster.wall).plus(MINUTE);
     cluster.done(Command::Pause {
         until,
@@ -179,7 +172,7 @@ fn a_pause_blocks_drills() {
 
 #[test]
 fn a_drill_lasts_two_hours_at_most() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     for length in [
         Duration::ZERO,
         DRILL_LENGTH_MAX + Duration::from_millis(1),
@@ -196,7 +189,7 @@ fn a_drill_lasts_two_hours_at_most() {
 
 #[test]
 fn the_specification_restricts_drill_times() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     let apply = |cluster: &mut Cluster, change: &dyn Fn(&mut ClusterSpec)| {
         let mut spec = samples::spec_with_windows();
         change(&mut spec);
@@ -225,7 +218,7 @@ fn the_specification_restricts_drill_times() {
 
 #[test]
 fn long_texts_are_refused() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     let long = "x".repeat(DRILL_TEXT_BYTES_MAX + 1);
     let Command::BeginDrill {
         name,
@@ -282,7 +275,7 @@ fn long_texts_are_refused() {
 
 #[test]
 fn the_history_is_bounded() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     for _ in 0..DRILLS_MAX + 3 {
         let drill = start_drill(&mut cluster);
         cluster.done(end(drill));
@@ -299,7 +292,7 @@ fn the_history_is_bounded() {
 
 #[test]
 fn an_older_format_rejects_drills() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::in_format(Format::FIRST);
     let command = begin(&cluster, MINUTE);
     cluster.refused(command, &Refusal::FormatTooNew(Format::DRILLS));
     let with_windows = Command::ApplySpec {

@@ -17,15 +17,9 @@ fn copied() -> NodeSpec {
     node
 }
 
-fn with_availability() -> Cluster {
-    let mut cluster = Cluster::new();
-    cluster.state.format = Format::AVAILABILITY;
-    cluster
-}
-
 #[test]
 fn a_new_node_never_gets_the_id_of_a_member() {
-    let mut cluster = with_availability();
+    let mut cluster = Cluster::new();
     let in_use = Refusal::NodeIdInUse {
         id: NodeId(1),
         name: "gra-1".parse().unwrap(),
@@ -50,8 +44,7 @@ fn a_new_node_never_gets_the_id_of_a_member() {
 
 #[test]
 fn an_older_format_replaces_the_member_as_it_always_did() {
-    let mut cluster = Cluster::new();
-    assert!(cluster.state.format < Format::AVAILABILITY);
+    let mut cluster = Cluster::in_format(Format::FIRST);
     cluster.done(Command::PutNode { node: copied() });
     let mut expected = samples::spec().nodes;
     expected[0] = copied();
@@ -60,7 +53,7 @@ fn an_older_format_replaces_the_member_as_it_always_did() {
 
 #[test]
 fn a_withdrawal_is_idempotent_and_permanent() {
-    let mut cluster = with_availability();
+    let mut cluster = Cluster::new();
     let withdraw = |serial: &str| Command::WithdrawCertificate {
         serial: serial.parse().unwrap(),
         reason: "x".repeat(1_000),
@@ -82,7 +75,7 @@ fn a_withdrawal_is_idempotent_and_permanent() {
         Ok(Effect::Unchanged)
     );
 
-    let mut older = Cluster::new();
+    let mut older = Cluster::in_format(Format::FIRST);
     older.refused(withdraw("a1"), &Refusal::FormatTooNew(Format::AVAILABILITY));
 }
 
@@ -157,7 +150,6 @@ proptest::proptest! {
         steps in proptest::collection::vec((0..6_u8, 0..60_usize), 1..16),
     ) {
         let mut cluster = Cluster::new();
-        cluster.state.format = Format::NEWEST;
         for (step, choice) in (0..).zip(steps) {
             let (command, by) = member_command(cluster.state.wanted_spec().unwrap(), step, choice);
             let proposal = Proposal { by: by.to_owned(), ..Proposal::by_controller(cluster.state.wall, command) };

@@ -3,12 +3,6 @@
 use super::*;
 use crate::state::outage::{OUTAGES_MAX, OUTAGES_WINDOW, Outage, RouteId};
 
-fn cluster() -> Cluster {
-    let mut cluster = Cluster::new();
-    cluster.state.format = Format::NEWEST;
-    cluster
-}
-
 fn record(began: u64, ended: Option<u64>) -> Command {
     record_route(None, began, ended)
 }
@@ -31,7 +25,7 @@ fn record_route(route: Option<RouteId>, began: u64, ended: Option<u64>) -> Comma
 
 #[test]
 fn an_outage_is_one_entry_however_often_it_is_recorded() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     cluster.done(record(100, None));
     cluster.unchanged(record(100, None));
     cluster.done(record(150, Some(400)));
@@ -60,7 +54,7 @@ fn an_outage_is_one_entry_however_often_it_is_recorded() {
 
 #[test]
 fn the_availability_covers_only_the_time_whose_outages_are_known() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     for start in (0..=OUTAGES_MAX as u64).map(|number| 10 * number) {
         cluster.done(record(start, Some(start + 2)));
     }
@@ -79,7 +73,7 @@ fn the_availability_covers_only_the_time_whose_outages_are_known() {
 
 #[test]
 fn a_move_has_the_outage_in_which_it_took_place() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     let outage = |cluster: &Cluster, id| {
         let outage = cluster
             .state
@@ -101,7 +95,7 @@ fn a_move_has_the_outage_in_which_it_took_place() {
 
 #[test]
 fn routes_have_their_own_records_and_overlaps_count_once() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::new();
     let api = RouteId::Http("api".parse().unwrap());
     cluster.done(record(200, Some(300)));
     cluster.done(record_route(Some(api.clone()), 100, Some(400)));

@@ -138,20 +138,22 @@ fn incarnations_only_grow() {
 
 #[test]
 fn the_format_rises_when_every_member_reads_it() {
-    let mut cluster = Cluster::new();
-    let raise = Command::RaiseFormat { format: Format(2) };
-    cluster.unchanged(Command::RaiseFormat { format: Format(1) });
-    cluster.refused(raise.clone(), &Refusal::FormatUnsupported(Format(2)));
-    for node in 1..=5 {
-        cluster.refused(raise.clone(), &Refusal::FormatUnsupported(Format(2)));
-        cluster.done(Command::RecordIncarnation {
-            node: NodeId(node),
-            incarnation: crate::ids::Incarnation(node * 10 + 1),
-            format_max: Format(2),
-            version: "0.2.0".to_owned(),
-        });
+    let mut cluster = Cluster::in_format(Format::PREVIOUS);
+    for node in cluster.state.nodes.values_mut() {
+        node.format_max = Format::PREVIOUS;
     }
-    assert_eq!(cluster.done(raise), [Event::FormatRaised(Format(2))]);
+    cluster.unchanged(Command::RaiseFormat {
+        format: Format::PREVIOUS,
+    });
+
+    let raise = Command::RaiseFormat {
+        format: Format::NEWEST,
+    };
+    for node in 1..=5 {
+        cluster.refused(raise.clone(), &Refusal::FormatUnsupported(Format::NEWEST));
+        cluster.done(record_incarnation(node, node * 10 + 1));
+    }
+    assert_eq!(cluster.done(raise), [Event::FormatRaised(Format::NEWEST)]);
 }
 
 #[test]

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 fn managed() -> Cluster {
     let mut cluster = Cluster::new();
-    cluster.state.format = Format::REDIS;
     cluster.done(Command::ApplySpec {
         spec: samples::state_with_redis().spec.unwrap(),
     });

@@ -7,23 +7,6 @@ use super::{
 use crate::request::{CallDigest, Precondition, RequestId, StateObject};
 use crate::spec::ClusterSpec;
 
-fn current_cluster() -> Cluster {
-    let mut cluster = Cluster::new();
-    upgrade(&mut cluster);
-    cluster
-}
-
-fn upgrade(cluster: &mut Cluster) {
-    cluster
-        .state
-        .nodes
-        .values_mut()
-        .for_each(|node| node.format_max = Format::API);
-    cluster.done(Command::RaiseFormat {
-        format: Format::API,
-    });
-}
-
 fn pause() -> Command {
     Command::Pause {
         until: WallTime(9_000),
@@ -59,7 +42,7 @@ fn pause_if(
 
 #[test]
 fn an_id_is_rejected_for_another_call_or_caller() {
-    let mut cluster = current_cluster();
+    let mut cluster = Cluster::new();
     let first = call(&mut cluster, "ada", pause()).revision;
     assert_eq!(
         call(&mut cluster, "ada", pause()).result,
@@ -80,7 +63,7 @@ fn an_id_is_rejected_for_another_call_or_caller() {
 
 #[test]
 fn a_retry_across_the_upgrade_is_recognised() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::in_format(Format::WEB);
     let request = RequestId::new("job-7");
     let first = cluster
         .apply(&Proposal {
@@ -88,7 +71,9 @@ fn a_retry_across_the_upgrade_is_recognised() {
             ..Proposal::by_controller(WallTime(1), pause())
         })
         .revision;
-    upgrade(&mut cluster);
+    cluster.done(Command::RaiseFormat {
+        format: Format::NEWEST,
+    });
     assert_eq!(
         call(&mut cluster, "ada", pause()).result,
         Ok(Effect::Repeated(first))
@@ -97,7 +82,7 @@ fn a_retry_across_the_upgrade_is_recognised() {
 
 #[test]
 fn an_older_format_has_no_preconditions() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::in_format(Format::FIRST);
     assert!(cluster.state.object_revisions.is_empty());
     assert_eq!(
         pause_if(&mut cluster, &StateObject::Spec, Revision(1)),
@@ -107,7 +92,7 @@ fn an_older_format_has_no_preconditions() {
 
 #[test]
 fn a_precondition_ignores_changes_of_other_objects() {
-    let mut cluster = current_cluster();
+    let mut cluster = Cluster::new();
     let spec = samples::spec();
     let [drained, other] = [0, 1].map(|at| StateObject::Upstream(spec.upstreams[at].name.clone()));
     let objects = [
@@ -141,7 +126,7 @@ fn a_precondition_ignores_changes_of_other_objects() {
 
 #[test]
 fn a_specification_changes_only_the_objects_that_differ() {
-    let mut cluster = current_cluster();
+    let mut cluster = Cluster::new();
     let spec = samples::spec();
     let before = cluster.state.revision;
     let [removed, moved, same] =

@@ -77,12 +77,12 @@ fn replacing_a_pin_requires_its_current_upstream() {
 /// meantime.
 #[test]
 fn a_room_remembers_the_revision_that_placed_it_there() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::in_format(Format::DRILLS);
     let token = cluster.state.session_token();
     let early = place(&mut cluster, pin(ROOM, "gra-meet-1", None, token));
     assert_eq!(early.placed, None, "an older program could not report it");
 
-    cluster.state.format = Format::PLACES;
+    cluster.state.format = Format::NEWEST;
     let same = place(&mut cluster, pin(ROOM, "gra-meet-2", None, token));
     assert_eq!(same.placed, None);
 

@@ -179,7 +179,6 @@ fn only_a_recovery_removes_the_last_possible_owner() {
 #[test]
 fn longer_leases_are_forgotten_only_under_the_specification_that_the_leader_saw() {
     let mut cluster = Cluster::new();
-    cluster.state.format = Format::NEWEST;
     let set_lease = |cluster: &mut Cluster, ms| {
         let lease = Some(HumanDuration(Duration::from_millis(ms)));
         cluster.done(changed(cluster, |spec| spec.timing.lease = lease));
@@ -236,7 +235,13 @@ fn a_node_with_an_older_format_is_refused() {
         refusal.to_string(),
         "node 1 reads format 1 at most, and the cluster uses 2: upgrade it"
     );
-    cluster.refused(record_incarnation(1, 11), &refusal);
+    let start = Command::RecordIncarnation {
+        node: NodeId(1),
+        incarnation: crate::ids::Incarnation(11),
+        format_max: Format(1),
+        version: String::new(),
+    };
+    cluster.refused(start, &refusal);
 }
 
 #[test]
@@ -346,7 +351,6 @@ fn a_graceful_stop_does_not_count_as_a_failure() {
 
 fn with_newest_format() -> Cluster {
     let mut cluster = Cluster::new();
-    cluster.state.format = Format::NEWEST;
     cluster
 }
 

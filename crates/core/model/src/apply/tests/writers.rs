@@ -27,7 +27,6 @@ fn apply(edit: impl FnOnce(&mut ClusterSpec)) -> Command {
 /// Returns a cluster that has chosen its last upstream, `two`.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::new();
-    cluster.state.format = Format::ROUTE_OUTAGES;
     cluster.done(apply(|_| {}));
     cluster.done(verdict("two", Verdict::Healthy));
     cluster.done(choose("two"));
