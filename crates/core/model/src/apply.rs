@@ -10,6 +10,7 @@ mod entrances;
 mod history;
 mod members;
 mod move_results;
+mod old_rules;
 mod operations;
 mod outages;
 mod provider_calls;

@@ -606,7 +606,7 @@ impl State {
     /// held.
     pub fn is_counted(&self, owner: &Owner, reason: Reason, now: WallTime) -> bool {
         let lost = self.lost_incarnations.get(&owner.node);
-        self.format >= Format::AVAILABILITY
+        self.format.tracks_failed_owners()
             && lost.is_some_and(|lost| lost.covers(owner, reason.leaves_living_owner(), now))
     }
 

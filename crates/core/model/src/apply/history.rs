@@ -3,7 +3,6 @@
 //! Under an older format the older rules apply, because members with older programs must compute
 //! the same state.
 
-use crate::format::Format;
 use crate::ids::FloatingIpName;
 use crate::operation::Operation;
 use crate::state::{HISTORY_MAX, HISTORY_PER_ADDRESS, State};
@@ -11,16 +10,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl State {
-    /// Appends a finished move of a floating IP, and drops old moves beyond `HISTORY_MAX`. From
-    /// `Format::SCALE` on, each configured address keeps its newest `HISTORY_PER_ADDRESS` moves.
+    /// Appends a finished move of a floating IP, and drops old moves beyond `HISTORY_MAX`. Each
+    /// configured address keeps its newest `HISTORY_PER_ADDRESS` moves.
     /// The limit then rises to the sum of these shares, if that sum is greater.
     pub(super) fn remember_operation(&mut self, operation: Operation) {
         self.forget_old_rehearsal(&operation.ip);
         self.history.push_back(Arc::new(operation));
 
         let addresses = match &self.spec {
-            Some(spec) if self.format >= Format::SCALE => &spec.floating_ips,
-            // Older formats have one limit for all addresses.
+            Some(spec) if self.format.keeps_moves_of_each_address() => &spec.floating_ips,
             _ => {
                 if self.history.len() > HISTORY_MAX {
                     self.history.pop_front();

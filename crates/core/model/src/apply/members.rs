@@ -37,9 +37,9 @@ fn id_reused_by_other_machine(known: &ClusterSpec, node: &NodeSpec) -> Option<Re
 }
 
 impl State {
-    /// Rejects a node with the id of another member. Older formats replaced the member.
+    /// Rejects a node with the id of another member.
     pub(super) fn id_is_free(&self, known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
-        if self.format >= Format::AVAILABILITY
+        if self.format.protects_node_ids()
             && let Some(refusal) = id_in_use(known, node)
         {
             return Err(refusal);
@@ -53,7 +53,7 @@ impl State {
         known: &ClusterSpec,
         new: &ClusterSpec,
     ) -> Result<(), Refusal> {
-        if self.format < Format::AVAILABILITY {
+        if !self.format.protects_node_ids() {
             return Ok(());
         }
         new.nodes
@@ -97,7 +97,7 @@ impl State {
     /// the holder of a serial number, so every withdrawal counts. A client's next connection then
     /// needs a full handshake.
     pub(super) fn expose_secrets(&mut self) {
-        if self.format >= Format::EXCLUSIONS {
+        if self.format.replaces_exposed_secrets() {
             self.ticket_keys.clear();
             self.acme
                 .accounts
@@ -108,9 +108,8 @@ impl State {
 }
 
 impl State {
-    /// Whether the members allow a format. From [`Format::EXCLUSIONS`] on, only those count that
-    /// have started. They must be a majority of the voters, because a late member may have an older
-    /// program, and stop.
+    /// Whether the members allow a format. Only those count that have started. They must be a
+    /// majority of the voters, because a late member may have an older program, and stop.
     pub fn members_read(&self, format: Format) -> bool {
         let Some(spec) = &self.spec else { return false };
         let reads = |node: &NodeSpec| {
@@ -120,9 +119,9 @@ impl State {
         };
         let voters = spec.nodes.iter().filter(|node| node.kind.votes());
         let has_majority = 2 * voters.clone().filter_map(reads).count() > voters.count();
-        spec.nodes
-            .iter()
-            .all(|node| reads(node).unwrap_or(format >= Format::EXCLUSIONS && has_majority))
+        spec.nodes.iter().all(|node| {
+            reads(node).unwrap_or(format.begins_without_unstarted_members() && has_majority)
+        })
     }
 
     pub(super) fn raise_format(&mut self, format: Format) -> HandlerResult {
@@ -138,11 +137,11 @@ impl State {
         }
 
         // Older formats record no outages, so the record begins now.
-        if self.format < Format::EXCLUSIONS && format >= Format::EXCLUSIONS {
+        if !self.format.records_outages() && format.records_outages() {
             self.outages.since = self.wall;
         }
         // A trial that began under an older format has its base only in the history.
-        if format >= Format::ROUTE_OUTAGES {
+        if format.keeps_trial_through_changes() {
             self.spec_before_trial = self.trial_base().cloned();
         }
         // Only a cluster that has just been founded still has the first format.

@@ -8,7 +8,6 @@ use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
 use crate::command::{Command, Proposal};
 use crate::event::Event;
-use crate::format::Format;
 use crate::ids::{Epoch, FloatingIpName, Incarnation, NodeId, OperationId, Revision, Token};
 use crate::operation::{Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult};
 use crate::state::failures::{FailedOwners, LostIncarnation};
@@ -227,14 +226,16 @@ impl State {
         let counts_for_breaker = is_automatic_failover && !is_loss_already_counted;
 
         // The breaker blocks only moves away from a living owner, because keeping an owner that is
-        // gone would cause an outage. In older formats it blocks every counted failover.
-        let breaker_may_block = self.format < Format::AVAILABILITY || reason.leaves_living_owner();
+        // gone would cause an outage.
+        let breaker_may_block =
+            !self.format.breaker_lets_dead_owners_go() || reason.leaves_living_owner();
         if counts_for_breaker && breaker_may_block {
             self.check_breaker()?;
         }
 
-        let tracks_failed_owners = self.format >= Format::AVAILABILITY;
-        if tracks_failed_owners && let Some(owner) = &old_owner {
+        if self.format.tracks_failed_owners()
+            && let Some(owner) = &old_owner
+        {
             self.update_failed_owners(ip, owner, *reason, proposal)?;
         }
 
@@ -455,7 +456,7 @@ impl State {
 
     /// The journal is replicated state, so older formats keep their text.
     fn name_in_journal(&self, node: NodeId) -> String {
-        if self.format >= Format::EXCLUSIONS {
+        if self.format.names_nodes_in_journal() {
             self.node_name(node)
         } else {
             format!("node {node}")

@@ -1,9 +1,6 @@
 //! Checks that precede every command, and the records behind them: request ids and the revisions of
 //! objects.
 //!
-//! Under an older format the older rules apply, because members with older programs must compute
-//! the same state.
-//!
 //! An *object* is the specification, a floating IP or an upstream. A caller names the revisions
 //! that it has read, so that its command fails after a concurrent change.
 //!
@@ -13,7 +10,6 @@ use super::Admission;
 use super::refusal::Refusal;
 use crate::command::{Command, Proposal};
 use crate::event::Event;
-use crate::format::Format;
 use crate::ids::Revision;
 use crate::request::{Precondition, RequestId, StateObject};
 use crate::spec::ClusterSpec;
@@ -111,7 +107,7 @@ impl State {
             requests.pop_front();
         }
 
-        let digest = if self.format >= Format::API {
+        let digest = if self.format.stores_request_digests() {
             request.digest
         } else {
             None
@@ -128,8 +124,7 @@ impl State {
         former: Option<&Arc<ClusterSpec>>,
         events: &[Event],
     ) {
-        // Snapshots of older formats cannot hold these revisions.
-        if self.format < Format::API {
+        if !self.format.stores_object_revisions() {
             return;
         }
         let Some(spec) = self.spec.clone() else {

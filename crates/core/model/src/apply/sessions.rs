@@ -8,7 +8,6 @@ use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
 use crate::disabled_rules::DisabledRule;
 use crate::event::Event;
-use crate::format::Format;
 use crate::ids::{Revision, RoomKey, SessionToken, UpstreamName};
 use crate::state::shared_map::retain;
 use crate::state::{EMBEDDED_PINS_MAX, Pin, State};
@@ -64,8 +63,7 @@ impl State {
 
         self.keep_session_token();
 
-        // Snapshots in older formats cannot hold the pin's version.
-        let placed = (self.format >= Format::PLACES).then_some(revision);
+        let placed = self.format.stores_pin_revisions().then_some(revision);
         let pin = Pin {
             upstream: upstream.clone(),
             token,

@@ -80,9 +80,7 @@ impl State {
         }
         self.ids_keep_their_machines(former, spec)?;
 
-        // Older formats must reject a change to a held address. Newer ones postpone it, in
-        // `addresses_in_force`.
-        if self.format < Format::AVAILABILITY {
+        if !self.format.postpones_changes_of_held_addresses() {
             self.check_floating_ip_changes(former, spec)?;
         }
 
@@ -99,7 +97,7 @@ impl State {
 
     /// Adds the current specification to the history, for rollbacks.
     fn remember_spec(&mut self, replaced_by: &str) {
-        if self.format < Format::EDGE {
+        if !self.format.remembers_earlier_specs() {
             return;
         }
         let Some(spec) = self.wanted_spec().cloned() else {
@@ -110,8 +108,8 @@ impl State {
         self.earlier_specs.push_back(earlier);
 
         let mut sum: usize = self.earlier_specs.iter().map(|it| it.json_bytes).sum();
-        // The newest one stays at any size, so that a rollback is possible. Older formats drop it.
-        let kept_min = usize::from(self.format >= Format::SCALE);
+        // The newest one stays at any size, so that a rollback is possible.
+        let kept_min = usize::from(self.format.keeps_last_spec_at_any_size());
         while self.earlier_specs.len() > EARLIER_SPECS_MAX
             || (sum > EARLIER_SPECS_BYTES_MAX && self.earlier_specs.len() > kept_min)
         {
@@ -187,8 +185,7 @@ impl State {
     /// address waits while it may be held under another name, because its own entry has no owner
     /// and would be assigned immediately.
     fn addresses_in_force(&self, wanted: &ClusterSpec) -> Option<Vec<FloatingIpSpec>> {
-        // Older formats postpone nothing, because `apply_spec` rejects the unsafe changes.
-        if self.format < Format::AVAILABILITY {
+        if !self.format.postpones_changes_of_held_addresses() {
             return None;
         }
 
@@ -413,7 +410,7 @@ impl State {
         }
 
         check_vote_is_kept(&known, node)?;
-        if self.format < Format::SCALE
+        if !self.format.allows_many_nodes()
             && spec.nodes.len() > known.nodes.len().max(NODES_BEFORE_SCALE)
         {
             return Err(Refusal::FormatTooNew(Format::SCALE));
@@ -441,7 +438,7 @@ impl State {
         spec.nodes.retain(|known| known.id != node);
         if !by_node {
             // The node's Redis server and fixed entrance stay for its replacement.
-            let checked = if self.format >= Format::ROUTE_OUTAGES {
+            let checked = if self.format.removes_node_of_fixed_entrance() {
                 spec.without_orphans()
             } else {
                 spec.without_orphaned_servers()
@@ -451,7 +448,7 @@ impl State {
 
         self.retired_nodes.insert(node);
         self.expose_secrets();
-        if self.format >= Format::RECORDS
+        if self.format.keeps_names_of_removed_nodes()
             && let Some(retired) = known.node(node)
         {
             self.retired_names.insert(node, retired.name.clone());

@@ -2,15 +2,11 @@
 //!
 //! The *base* is the last specification that was not on trial. A change during a trial becomes part
 //! of that trial, and a further trial takes over the base. Changes of the members are never undone.
-//!
-//! Before [`Format::ROUTE_OUTAGES`], every change ends the running trial, and the base is the
-//! previous specification.
 
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
 use crate::command::Command;
 use crate::event::Event;
-use crate::format::Format;
 use crate::ids::Revision;
 use crate::spec::{ClusterSpec, NodeSpec, validate};
 use crate::state::outage::CAUSE_LENGTH_MAX;
@@ -66,7 +62,7 @@ impl State {
         let (effect, mut events) = self.apply_spec(revision, spec, by)?;
         if effect == Effect::Done {
             events.extend(self.close_trial(TrialOutcome::Superseded, ""));
-            if self.format >= Format::ROUTE_OUTAGES {
+            if self.format.keeps_trial_through_changes() {
                 self.spec_before_trial = base;
             }
 
@@ -141,7 +137,7 @@ impl State {
         if self.running_trial()?.revision == self.spec_revision {
             return None;
         }
-        if self.format < Format::ROUTE_OUTAGES {
+        if !self.format.keeps_trial_through_changes() {
             return self.close_trial(TrialOutcome::Superseded, "");
         }
 

@@ -6,7 +6,6 @@ use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
 use crate::command::NewVerdict;
 use crate::event::Event;
-use crate::format::Format;
 use crate::ids::{NodeId, Revision, Token, UpstreamName};
 use crate::spec::DYNAMIC_ADDRESSES_MAX;
 use crate::state::{AnnouncedRecord, Drain, EVIDENCE_MAX, State, Verdict, VerdictRecord};
@@ -190,9 +189,8 @@ impl State {
                 continue;
             }
 
-            // The start time stays while the address is the same, even if the token changes. Older
-            // formats restart it, because members with older programs must compute the same state.
-            let keeps_start = self.format >= Format::TWO_SITES;
+            // The start time stays while the address is the same, even if the token changes.
+            let keeps_start = self.format.keeps_start_of_announcement();
             let since = match former {
                 Some(former) if keeps_start && former.address == *address => former.since,
                 _ => now,

@@ -3,7 +3,6 @@
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
 use crate::event::Event;
-use crate::format::Format;
 use crate::ids::{Revision, RouteName, UpstreamName};
 use crate::spec::{ClusterSpec, ServerChanges};
 use crate::state::State;
@@ -60,7 +59,7 @@ impl State {
     /// Keeps the records of each TCP server under its new name. A name with a new address starts
     /// without any. Drops the writers that `spec` no longer allows.
     pub(super) fn follow_tcp_servers(&mut self, former: &ClusterSpec, spec: &ClusterSpec) {
-        if self.format < Format::ROUTE_OUTAGES {
+        if !self.format.tracks_tcp_servers() {
             return;
         }
 

@@ -3,7 +3,6 @@
 //!
 //! A move is *planned* if an operator or a policy chose its time.
 
-use crate::format::Format;
 use crate::ids::{FloatingIpName, RouteName};
 use crate::operation::{Operation, Outcome};
 use crate::state::State;
@@ -168,7 +167,7 @@ impl State {
         // `since` on. The length then comes from the journal: `gap` adds the time to detect the
         // failure and the time to hand the address over. `gap` is `None` for a first placement, and
         // until the hand-over has ended.
-        if self.format < Format::EXCLUSIONS || began < self.outages.since {
+        if !self.format.records_outages() || began < self.outages.since {
             let ip = self
                 .spec
                 .as_ref()
