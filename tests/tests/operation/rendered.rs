@@ -75,7 +75,7 @@ fn a_firewall_is_loaded_and_loaded_again() {
     }
 
     nft(&["-f", "-"], &rendered("firewall", "gra-1"));
-    let mut quoted = include_str!("../../../HA_SETUP.md").split('`');
+    let mut quoted = include_str!("../../../docs/guides/firewall.md").split('`');
     nft(
         &["-f", "-"],
         &format!(
