@@ -111,7 +111,7 @@ pub struct ClusterSpec {
     /// The nodes.
     #[serde(rename = "node")]
     pub nodes: Vec<NodeSpec>,
-    /// The instances of the meeting server.
+    /// The servers behind the proxy.
     #[serde(rename = "upstream", default)]
     pub upstreams: Vec<UpstreamSpec>,
     /// The floating IPs.
@@ -138,7 +138,7 @@ pub struct ClusterSpec {
     /// Where session placement is kept.
     #[serde(default)]
     pub sessions: SessionsSpec,
-    /// The Redis that meeting servers share.
+    /// The Redis that the upstreams share.
     #[serde(default, skip_serializing_if = "RedisSpec::is_default")]
     pub redis: RedisSpec,
     /// Limits on the controller's automatic actions.

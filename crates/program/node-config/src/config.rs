@@ -66,11 +66,11 @@ pub struct NodeConfig {
     /// Recipients of the notifications that this node sends while it is the leader.
     #[serde(default)]
     pub notify: NotifyConfig,
-    /// Meeting instances whose `announcedIp` this node delivers. With `media.server` in the specification, the node finds
+    /// The edumeet instances whose `announcedIp` this node delivers. With `media.server` in the specification, the node finds
     /// its host's instances by itself, and only one with other settings needs an entry.
     #[serde(default, rename = "instance")]
     pub instances: Vec<InstanceConfig>,
-    /// The endpoint at which meeting instances can also query their `announcedIp`.
+    /// The endpoint at which edumeet instances can also query their `announcedIp`.
     #[serde(default)]
     pub announce: Option<AnnounceConfig>,
     /// Another program on this host that uses the floating IPs, such as a UDP server.
@@ -79,7 +79,7 @@ pub struct NodeConfig {
     /// Credentials for the session store.
     #[serde(default)]
     pub sessions: SessionsConfig,
-    /// The Redis endpoint for the meeting servers of this host. `twinsite redis-endpoint` serves it.
+    /// The Redis endpoint for the upstreams of this host. `twinsite redis-endpoint` serves it.
     #[serde(default)]
     pub redis: Option<RedisEndpointConfig>,
     /// The listener that Prometheus scrapes.
@@ -122,7 +122,7 @@ pub struct TlsConfig {
     pub key: PathBuf,
 }
 
-/// A meeting instance on this host.
+/// An edumeet instance on this host.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InstanceConfig {
@@ -183,7 +183,7 @@ impl TryFrom<String> for CommandLine {
     }
 }
 
-/// The endpoint at which this host's meeting instances query the address to announce.
+/// The endpoint at which this host's edumeet instances query the address to announce.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AnnounceConfig {

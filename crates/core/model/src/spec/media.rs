@@ -1,4 +1,4 @@
-//! The instances of the meeting server, and their media ports.
+//! The instances of edumeet, and their media ports.
 //!
 //! *Media* is the audio and video of meetings. An *instance* is an upstream that receives media. It
 //! has an explicit range of ports in `media_ports`, or else gets the next free block of
@@ -31,7 +31,7 @@ pub struct MediaSpec {
     #[serde(skip_serializing_if = "Clone::clone")]
     #[schemars(extend("default" = true))]
     pub enabled: bool,
-    /// The meeting server that runs at the upstreams of the routes with rooms. Each node then tells the instances on
+    /// The program that runs at the upstreams of the routes with rooms. Each node then tells the instances on
     /// its host their address, and `twinsite deploy` gives them their configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<MeetingServer>,
@@ -45,7 +45,7 @@ pub struct MediaSpec {
     pub forward: bool,
 }
 
-/// A meeting server whose instances twinsite configures.
+/// A program whose instances twinsite configures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum MeetingServer {
     /// edumeet 3 or multiparty-meeting.

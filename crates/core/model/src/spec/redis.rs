@@ -1,4 +1,4 @@
-//! The Redis that meeting servers share.
+//! The Redis that the upstreams share.
 
 use super::{ClusterSpec, HumanDuration};
 use crate::ids::{NodeId, NodeName};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const DEFAULT_TIMEOUT: HumanDuration = HumanDuration(Duration::from_secs(5));
 
-/// The Redis that meeting servers share. They reach it through the endpoint on their own host.
+/// The Redis that the upstreams share. They reach it through the endpoint on their own host.
 ///
 /// With `url` or `sentinel`, the cluster uses an external Redis and does not manage it. With servers, the
 /// cluster selects the primary.
@@ -27,7 +27,7 @@ pub struct RedisSpec {
     /// The servers that this cluster manages: one at each site.
     #[serde(rename = "server", skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<RedisServerSpec>,
-    /// Timeout of a command while there is no primary. After it, the meeting server gets an error.
+    /// Timeout of a command while there is no primary. After it, its client gets an error.
     /// The former name `patience` still works, and `twinsite spec show` prints it.
     #[serde(
         rename(deserialize = "timeout", serialize = "patience"),

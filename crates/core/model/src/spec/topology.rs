@@ -17,18 +17,18 @@ pub struct SiteSpec {
     /// Whether this is a witness site, whose nodes vote but serve no traffic. Its upstreams come last in the order of the sites.
     #[serde(default)]
     pub witness: bool,
-    /// The site's own public address, which its meeting instances announce for media by default.
+    /// The site's own public address, which its edumeet instances announce for media by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub announced_ip: Option<IpAddr>,
     /// A host name for that address, which the instances announce instead. Firefox ignores candidates with a host name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub announced_name: Option<String>,
-    /// Which address the site's meeting instances announce.
+    /// Which address the site's edumeet instances announce.
     #[serde(default)]
     pub announce: AnnounceMode,
 }
 
-/// Which address the meeting instances of a site announce to their clients for media.
+/// Which address the edumeet instances of a site announce to their clients for media.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AnnounceMode {

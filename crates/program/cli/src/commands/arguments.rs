@@ -189,7 +189,7 @@ pub struct CheckArguments {
     /// Node configuration file to check, together with this host
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Also connect to every remote port that this host needs: other nodes, meeting instances, the
+    /// Also connect to every remote port that this host needs: other nodes, upstreams, the
     /// session store
     #[arg(long, requires = "config")]
     pub network: bool,

@@ -82,7 +82,7 @@ pub struct CliArguments {
 /// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum CliCommand {
-    /// Start a demo cluster on this machine: two sites, a witness, meeting instances and Redis
+    /// Start a demo cluster on this machine: two sites, a witness, upstreams and Redis
     Demo(DemoArguments),
     /// Run a persistent test cluster on a virtual network, to inspect and to inject faults into
     #[command(subcommand)]
@@ -136,12 +136,12 @@ executable runs again.")]
 The service twinsite-guardian runs this command on every host. A node without a guardian holds no
 floating IP.")]
     Guardian(NodeArguments),
-    /// Run the local Redis proxy for meeting servers; it keeps client connections open while Redis
+    /// Run the local Redis proxy for upstreams; it keeps client connections open while Redis
     /// fails over
     #[command(after_help = "Examples:
   # The endpoint reads the same file as its node
   twinsite redis-endpoint --config /etc/twinsite/node.toml
-  # Send a command, as a meeting server does
+  # Send a command, as an upstream does
   redis-cli -p 6379 set a b")]
     RedisEndpoint(NodeArguments),
     /// Show the floating IP owners, node and upstream health, and whether failover is possible now
@@ -230,7 +230,7 @@ requests to finish, and also works when the owner does not respond. For planned 
   twinsite sessions --json | jq .nodes
   twinsite sessions move --to sbg --within 2h
 
-A room is one meeting. An instance is a meeting server behind the proxy.")]
+A room is one meeting. An instance is a process of edumeet behind the proxy.")]
     Sessions(SessionsArguments),
     /// List, add, remove or replace members, or transfer the leadership
     #[command(subcommand)]
@@ -258,7 +258,7 @@ A room is one meeting. An instance is a meeting server behind the proxy.")]
     Bundle(BundleArguments),
     /// Continue with one surviving node after the majority of the voting nodes is lost permanently
     Recover(RecoverArguments),
-    /// Generate configuration for meeting servers, firewalls, systemd or Prometheus
+    /// Generate configuration for edumeet, firewalls, systemd or Prometheus
     #[command(subcommand)]
     Render(RenderCommand),
     /// Print the JSON Schema of a file format
@@ -277,7 +277,7 @@ A room is one meeting. An instance is a meeting server behind the proxy.")]
         /// Output folder
         folder: PathBuf,
     },
-    /// Run a small meeting server for demos and drills
+    /// Run a small upstream with rooms, for demos and drills
     #[command(hide = true)]
     MeetingInstance(MeetingArguments),
     /// Clean up after a killed drill (started by the drill)

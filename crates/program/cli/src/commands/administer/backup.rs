@@ -46,7 +46,7 @@ pub struct BackupArguments {
 
 Use this command only if all hosts have lost their data. If a host still has its data,
 `twinsite recover` on that host loses fewer changes. The restored cluster gets the next
-generation number, so that Redis and the meeting instances accept it as newer than the lost
+generation number, so that Redis and the edumeet instances accept it as newer than the lost
 cluster.")]
 pub struct RestoreArguments {
     /// Cluster folder as the last `twinsite backup` left it; if ./meet does not exist, the command

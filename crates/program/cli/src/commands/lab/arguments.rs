@@ -95,7 +95,7 @@ pub struct UpArguments {
         value_parser = clap::value_parser!(u8).range(1..=8)
     )]
     pub nodes_per_site: u8,
-    /// Number of meeting instances at each of the two sites
+    /// Number of upstreams at each of the two sites
     #[arg(
         long,
         value_name = "N",
@@ -103,7 +103,7 @@ pub struct UpArguments {
         value_parser = clap::value_parser!(u8).range(1..=8)
     )]
     pub instances_per_site: u8,
-    /// Address that the meeting instances announce for media; a switchover keeps WebSockets open
+    /// Address that the upstreams announce for media; a switchover keeps WebSockets open
     /// only with `site`
     #[arg(long, value_enum, default_value_t = AnnounceArgument::Floating)]
     pub announce: AnnounceArgument,
@@ -122,7 +122,7 @@ pub struct UpArguments {
     /// Run a managed Redis at each site for logins; the meeting program gets --redis ADDRESS:PORT
     #[arg(long)]
     pub managed_redis: bool,
-    /// Program and arguments to run as each meeting instance [default: a sample server]
+    /// Program and arguments to run as each upstream [default: a sample server]
     #[arg(long, value_name = "COMMAND")]
     pub meeting_program: Option<ProgramCommand>,
     /// Name of the lab and its cluster
@@ -168,7 +168,7 @@ impl From<AnnounceArgument> for AnnounceMode {
 The exit code is that of the shell or command. TWINSITE_LAB and TWINSITE_LAB_HOST name the lab and the host,
 and twinsite commands there use the lab's cluster.")]
 pub struct ShellArguments {
-    /// Host to enter: a node, a meeting instance, `redis` or `clients`
+    /// Host to enter: a node, an upstream, `redis` or `clients`
     #[arg(value_name = "NODE")]
     pub host: String,
     /// Command to run on the host [default: a shell]

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// `render`.
 #[derive(Debug, Subcommand)]
 pub enum RenderCommand {
-    /// Generate the meeting server's config.js for one instance, with its own ports and an
+    /// Generate edumeet's config.js for one instance, with its own ports and an
     /// announcedIp that changes without a restart
     #[command(after_help = "Examples:
   twinsite render config-js gra-meet-1 --config /etc/twinsite/node.toml \\
