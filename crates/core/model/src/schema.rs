@@ -2,6 +2,7 @@
 //! from the types and their comments.
 
 pub(crate) mod former_key;
+pub mod secrets;
 
 use crate::ids::{
     CertificateName, ClusterName, FloatingIpName, InterfaceName, NodeName, PersonName, RouteName,

@@ -8,7 +8,7 @@ use super::names::{
 use super::records::{outage_to_pb, trial_to_pb};
 use crate::v1;
 use std::time::Duration;
-use twinsite_model::secrets::masked_spec;
+use twinsite_model::schema::secrets::masked_spec;
 use twinsite_model::spec::{self, NodeKind, NodeSpec};
 use twinsite_model::{
     ClusterSpec, DrillRecord, Operation, Owner, RedisMode, Role, RunningDrill, State, StateObject,

@@ -1,7 +1,7 @@
 //! A human-readable diff of two specifications, with one line per change.
 
 use super::{ClusterSpec, to_json};
-use crate::secrets::masked_spec;
+use crate::schema::secrets::masked_spec;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::fmt;

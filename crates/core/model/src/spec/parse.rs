@@ -2,7 +2,7 @@
 
 use super::values::sizes;
 use super::{ClusterSpec, SPEC_VERSION, to_json, validate};
-use crate::secrets::find_mask;
+use crate::schema::secrets::find_mask;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::fmt;

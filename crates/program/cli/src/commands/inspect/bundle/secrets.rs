@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use std::collections::BTreeSet;
-use twinsite_model::secrets::{self, MASK, UnknownKeys};
+use twinsite_model::schema::secrets::{self, MASK, UnknownKeys};
 
 /// Length from which a secret is also masked in logs and reports. A shorter one would hide ordinary
 /// words and numbers.

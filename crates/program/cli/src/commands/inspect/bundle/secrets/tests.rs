@@ -1,5 +1,5 @@
 use super::*;
-use twinsite_model::secrets::{MARK, key_schema};
+use twinsite_model::schema::secrets::{MARK, key_schema};
 use twinsite_node_config::schemas;
 
 const CLUSTER: &str = r#"
