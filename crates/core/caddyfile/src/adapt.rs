@@ -121,7 +121,16 @@ pub fn adapt(
     });
     let mut upstreams: Vec<_> = with_probes.collect();
     let is_meeting = |it: &UpstreamSpec| it.health.probe == Some(ProbeKind::SocketIo);
-    notes.settle(upstreams.iter().all(is_meeting));
+    let is_only_meeting = upstreams.iter().all(is_meeting);
+    notes.settle(is_only_meeting);
+
+    // edumeet has no private files, and its own `max-age=0` would undo the route's lifetime.
+    if !is_only_meeting {
+        routes
+            .iter_mut()
+            .for_each(route::Route::keep_upstreams_caching);
+    }
+
     if let Some(health) = &mut health {
         proxy::probe::hoist(&mut upstreams, health);
     }

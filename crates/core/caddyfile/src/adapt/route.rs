@@ -13,7 +13,7 @@ use crate::adapt_options::AdaptOptions;
 use crate::location::SourceLocation;
 use twinsite_model::RouteName;
 use twinsite_model::spec::{
-    MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Template, Variable,
+    HeaderName, MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Template, Variable,
 };
 
 /// A route and the source location of its handler.
@@ -23,6 +23,20 @@ pub(super) struct Route {
     pub(super) place: SourceLocation,
     /// Source location of the policy, if the route has several instances.
     pub(super) spread_by: Option<SourceLocation>,
+    /// Whether Caddy would send the upstream's `Cache-Control` beside the one that the route sets.
+    shares_caching: bool,
+}
+
+impl Route {
+    /// Sends the upstream's `Cache-Control` too, as Caddy does. It may say `private` or `no-store`.
+    pub(super) fn keep_upstreams_caching(&mut self) {
+        let edits = &mut self.spec.response_headers;
+        let is_caching =
+            |name: &HeaderName, _: &mut Template| name.as_str() == headers::CACHE_CONTROL;
+        if self.shares_caching {
+            edits.add.extend(edits.set.extract_if(.., is_caching));
+        }
+    }
 }
 
 /// Builds the route that redirects HTTP to HTTPS.
@@ -48,6 +62,7 @@ pub(super) fn to_https(
         spec,
         place: place.clone(),
         spread_by: None,
+        shares_caching: false,
     })
 }
 
@@ -69,6 +84,7 @@ pub(super) fn other_hosts(port: u16, place: &SourceLocation, names: &mut Names) 
         spec,
         place: place.clone(),
         spread_by: None,
+        shares_caching: false,
     })
 }
 
@@ -93,6 +109,7 @@ pub(super) fn empty_response(
         spec,
         place: place.clone(),
         spread_by: None,
+        shares_caching: false,
     })
 }
 
@@ -206,6 +223,9 @@ impl RouteBuilder<'_> {
         };
 
         let changes = headers::in_response_order(way.answer.iter().map(AsRef::as_ref));
+        let mut deferred = changes.iter().filter(|one| one.is_deferred);
+        let shares_caching = down.is_some_and(|down| !down.changes(headers::CACHE_CONTROL))
+            && !deferred.any(|one| one.changes(headers::CACHE_CONTROL));
         spec.response_headers = match down {
             Some(down) => headers::combine_with_upstream(down, changes, notes)?,
             None => headers::combine(changes, notes)?,
@@ -245,6 +265,7 @@ impl RouteBuilder<'_> {
             spec,
             place: self.place.clone(),
             spread_by,
+            shares_caching,
         })
     }
 

@@ -3,7 +3,7 @@
 mod combined;
 
 pub(crate) use combined::{
-    combine, combine_for_upstream, combine_with_upstream, in_response_order,
+    CACHE_CONTROL, combine, combine_for_upstream, combine_with_upstream, in_response_order,
 };
 
 use super::rewrite;

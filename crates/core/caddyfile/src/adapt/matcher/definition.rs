@@ -8,7 +8,7 @@ use crate::adapt::values::path::Paths;
 use crate::adapt::values::{host, line, ranges};
 use crate::document::{Directive, Word};
 use std::collections::BTreeMap;
-use twinsite_model::spec::{MatchSpec, PathGlob, Pattern, Scheme};
+use twinsite_model::spec::{MatchSpec, PathGlob, Pattern, RegexPattern, Scheme};
 
 /// Limit on alternatives per matcher, because each becomes a route.
 const ALTERNATIVES_MAX: usize = 64;
@@ -280,21 +280,6 @@ impl ParsedMatcher {
             return;
         }
 
-        // The protocols that define these headers ignore case in their values.
-        let ignores_case = ["accept", "connection", "content-type", "host", "upgrade"];
-        if value.text.chars().any(char::is_alphabetic)
-            && !ignores_case
-                .iter()
-                .any(|it| name.text.eq_ignore_ascii_case(it))
-        {
-            let what = "twinsite ignores case in the value of a header; Caddy does not";
-            notes.warn(
-                &value.place,
-                what,
-                "write `header_regexp` if case matters, as in a secret",
-            );
-        }
-
         match Pattern::try_from(value.text.clone()) {
             Ok(pattern) => self
                 .headers
@@ -396,6 +381,7 @@ impl ParsedMatcher {
 
         for (name, patterns) in &self.headers {
             all = product(&all, patterns, |one, pattern| {
+                one.tables.extend(exact_case(name, &pattern));
                 one.headers.insert(name.clone(), pattern);
             })?;
         }
@@ -417,6 +403,26 @@ impl ParsedMatcher {
             name,
         })
     }
+}
+
+/// Returns the condition that a header also has the pattern's case, as Caddy demands. A route's
+/// `headers` alone would accept a secret in any case.
+fn exact_case(header: &str, pattern: &Pattern) -> Option<MatchSpec> {
+    // The protocols that define these headers ignore case in their values.
+    let ignores_case = ["accept", "connection", "content-type", "host", "upgrade"];
+    let written = String::from(pattern.clone());
+    if ignores_case.contains(&header) || !written.contains(|it: char| it.is_ascii_alphabetic()) {
+        return None;
+    }
+
+    let start = if written.starts_with('*') { "" } else { "^" };
+    let end = if written.ends_with('*') { "" } else { "$" };
+    let text = regex_lite::escape(written.trim_matches('*'));
+    let regex = RegexPattern::try_from(format!("{start}{text}{end}")).ok()?;
+    Some(MatchSpec {
+        header_regex: BTreeMap::from([(header.to_owned(), regex)]),
+        ..MatchSpec::default()
+    })
 }
 
 fn product(

@@ -162,11 +162,12 @@ fn a_header_leaves_the_cookies_of_the_upstream() {
 }
 
 #[test]
-fn replacing_the_upstreams_cache_control_warns_of_private_responses() {
+fn the_upstreams_cache_control_stays_unless_it_is_replaced_on_purpose() {
     let with = |sign| site(&format!("header {sign}Cache-Control a\nreverse_proxy a:1"));
-    assert_warning(&with(""), "2:1", "even `private`");
+    assert_eq!(edits(&with("")), "<+cache-control=a");
     assert_eq!(edits(&with("+")), "<+cache-control=a");
-    for sign in ["+", "?", ">"] {
+    assert_eq!(edits(&with(">")), "<cache-control=a");
+    for sign in ["", "+", "?", ">"] {
         assert_no_warning(&with(sign), "without `defer`");
     }
 }
@@ -196,11 +197,6 @@ fn a_line_with_a_harmless_equivalent_loads_with_a_note_or_a_warning() {
     for (text, place, words) in [
         (site("header Server\nrespond 200"), "2:8", "empty value"),
         (
-            site("@a header X-Key Secret\nrespond @a 200"),
-            "2:17",
-            "ignores case",
-        ),
-        (
             proxy("header_up X-A 1\nheader_up X-A 2"),
             "4:11",
             "only the last value",
@@ -223,4 +219,20 @@ fn a_line_with_a_harmless_equivalent_loads_with_a_note_or_a_warning() {
         .len(),
         1
     );
+}
+
+#[test]
+fn a_header_matcher_keeps_the_case_of_its_value() {
+    let regexes = |matcher: &str| {
+        let text = site(&format!("@a header {matcher}\nrespond @a 200"));
+        let route = super::adapted(&text).routes.remove(0);
+        let regexes = route.matches.header_regex.into_values();
+        regexes
+            .map(|it| it.compiled().to_string())
+            .collect::<Vec<_>>()
+    };
+
+    assert_eq!(regexes("X-Key Se.cret"), [r"^Se\.cret$"]);
+    assert_eq!(regexes("User-Agent *Bot*"), ["Bot"]);
+    assert!(regexes("Connection *Upgrade*").is_empty());
 }

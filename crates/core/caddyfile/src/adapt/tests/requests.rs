@@ -180,7 +180,7 @@ proptest! {
     fn routes_do_what_directives_do(directives in directives()) {
         let named = "@post method POST\n\
              @two path /a/* /b\n\
-             @header header X-H y\n\
+             @header header X-H 1\n\
              @not not path /a/b/* /b\n\
              @end path */b /a/b/*\n";
         let document = document(&site(&format!("{named}{directives}")));

@@ -7,15 +7,11 @@ use twinsite_model::spec::{
     HeaderEdits, HeaderName, HeaderReplacement, RegexPattern, Template, Variable,
 };
 
+pub(crate) const CACHE_CONTROL: &str = "cache-control";
 /// Headers of which a response may have several. A client heeds all their values.
 const LISTS: [&str; 4] = ["content-security-policy", "link", "set-cookie", "vary"];
 /// Headers that are harmful on the proxy's own error.
-const OF_CONTENT: [&str; 4] = [
-    "cache-control",
-    "content-encoding",
-    "content-type",
-    "expires",
-];
+const OF_CONTENT: [&str; 4] = [CACHE_CONTROL, "content-encoding", "content-type", "expires"];
 
 /// Returns response header edits in Caddy's order: immediate edits from the outside in, then
 /// deferred edits from the inside out.
@@ -150,13 +146,8 @@ pub(crate) fn combine_with_upstream(
                 HeaderOp::Set(value) if LISTS.contains(&name.as_str()) => {
                     *what = HeaderOp::Add(value.clone());
                 }
-                HeaderOp::Set(_) if name.as_str() == "cache-control" => notes.warn_unless_meeting(
-                    &one.place,
-                    "twinsite replaces the upstream's `Cache-Control`, even `private` or \
-                     `no-store`; without `defer`, Caddy sends both values",
-                    "write `+Cache-Control` to send both, `?Cache-Control` to prefer the \
-                     upstream's value, or `>Cache-Control` to replace it",
-                ),
+                // `Route::keep_upstreams_caching` decides, once the service is known.
+                HeaderOp::Set(_) if name.as_str() == CACHE_CONTROL => {}
                 HeaderOp::Set(_) | HeaderOp::Replace(..) => notes.warn_unless_meeting(
                     &one.place,
                     "if the upstream sends one of these headers too, twinsite changes its \
