@@ -168,7 +168,11 @@ fn write_upstreams(page: &mut MetricsPage, shared: &NodeShared, state: &State) {
         // In a route that uses only a primary server, the replicas normally count as unhealthy. All
         // their series are zero, so that they raise no alert.
         let has_other_role = state.has_other_role(&upstream.name);
-        let agreed = state.verdict(&upstream.name);
+        let agreed = match state.verdict(&upstream.name) {
+            // An upstream that nobody has started yet must raise no alert either.
+            Verdict::Unhealthy if state.unstarted.contains(&upstream.name) => Verdict::Unknown,
+            verdict => verdict,
+        };
         for verdict in [
             Verdict::Healthy,
             Verdict::Unhealthy,
