@@ -114,12 +114,14 @@ fn adds_no_name(entry: &Template) -> bool {
 /// The proxy always tests a rewrite's result against the closed paths. So a rewrite is harmless if
 /// it changes no closed path.
 fn may_open(rewrite: &RewriteSpec, route: &RouteSpec, closing: &RouteSpec) -> bool {
-    let judges_result = |table: &MatchSpec| table.after_rewrite.contains(rewrite);
+    // Such a route names final pages, and no other name of them exists that could stay open. A
+    // converted Caddyfile has one for each chain of rewrites.
+    let judges_final_path = |table: &MatchSpec| !table.after_rewrite.is_empty();
     if closing
         .matches
         .required_tables()
         .into_iter()
-        .any(judges_result)
+        .any(judges_final_path)
     {
         return false;
     }
