@@ -673,6 +673,11 @@ mod sample {
         let (examples, _) = examples.split_once("\n\n").unwrap();
 
         let folder = tempfile::tempdir().unwrap();
+        let caddyfile = "meet.example.org {\n reverse_proxy localhost:3443\n}\n";
+        let ovh_conf = "[ovh-eu]\napplication_key=a\napplication_secret=b\nconsumer_key=c\n";
+        fs::write(folder.path().join("Caddyfile"), caddyfile).unwrap();
+        fs::write(folder.path().join("ovh.conf"), ovh_conf).unwrap();
+
         let script = format!("twinsite() {{ \"$0\" \"$@\"; }}\n{examples}");
         let mut shell = Command::new("sh");
         shell
@@ -681,7 +686,7 @@ mod sample {
             .current_dir(&folder);
         twinsite_tests::run_command(shell).assert_success();
 
-        for cluster in ["shop", "db", "meet", "blog"] {
+        for cluster in ["shop", "db", "meet", "video", "blog"] {
             assert!(folder.path().join(cluster).join("cluster.toml").is_file());
         }
     }

@@ -59,7 +59,7 @@ const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
     --instance sbg=10.2.0.1:3443 --announce sbg=198.51.100.10 \\
     --floating-ip 203.0.113.10 --interface eth0 --https meet.example.org
   # edumeet at OVH, with the routes of its Caddyfile
-  twinsite init --caddyfile Caddyfile --managed-redis \\
+  twinsite init --cluster video --caddyfile Caddyfile --managed-redis \\
     --site gra=192.0.2.10 --site sbg=198.51.100.10 --witness wit=203.0.113.30 \\
     --instance gra=192.0.2.10:3443 --announce gra=192.0.2.10 \\
     --instance sbg=198.51.100.10:3443 --announce sbg=198.51.100.10 \\

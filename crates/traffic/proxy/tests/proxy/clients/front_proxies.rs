@@ -10,7 +10,7 @@ use twinsite_test_support::until;
 
 /// The client's address. The proxy in front connects from 127.0.0.1.
 const CLIENT: &str = "127.0.0.77";
-const STREAM_MODULE: &str = "usr/lib/nginx/modules/ngx_stream_module.so";
+const STREAM_MODULE: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
 
 async fn behind(uses_proxy_protocol: bool) -> TestProxy {
     TestProxy::with(&[("one", upstream("one").await)], |spec| {
