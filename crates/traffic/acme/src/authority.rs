@@ -22,8 +22,6 @@ use twinsite_model::spec::{AcmeSpec, AuthoritySpec, ExternalAccountSpec};
 
 /// Pause after a rate limit without `Retry-After`.
 const RATE_LIMIT_PAUSE: Duration = Duration::from_hours(1);
-/// Maximum size of the file with an HMAC key, in bytes.
-const HMAC_KEY_BYTES_MAX: usize = 4_096;
 /// Number of orders at each end of the account's list that are searched for an open one.
 const LISTED_ORDERS_MAX: usize = 20;
 
@@ -357,10 +355,10 @@ fn renewal_id(certificate: &IssuedCertificate) -> Option<CertificateIdentifier<'
 }
 
 fn external_account(spec: &ExternalAccountSpec) -> Result<ExternalAccountKey, String> {
-    let text = twinsite_diagnostics::read_text(&spec.key_file, HMAC_KEY_BYTES_MAX)
+    let text = twinsite_diagnostics::read_secret(&spec.key_file)
         .map_err(|error| format!("external_account.key_file: {error}"))?;
     let key = BASE64_URL_SAFE_NO_PAD
-        .decode(text.trim().trim_end_matches('='))
+        .decode(text.trim_end_matches('='))
         .map_err(|_| {
             format!(
                 "{}: it is not base64url; write the authority's HMAC key alone",

@@ -60,12 +60,9 @@ impl KeyStore {
 
     /// Returns a key. A damaged file counts as missing, so that another node's copy replaces it.
     pub fn get(&self, id: &KeyId) -> Option<PrivateKey> {
-        PrivateKey::from_pem(
-            twinsite_diagnostics::read_text(&self.path(id), twinsite_diagnostics::PEM_BYTES_MAX)
-                .ok()?,
-        )
-        .ok()
-        .filter(|key| key.id() == id)
+        PrivateKey::from_pem(twinsite_diagnostics::read_pem(&self.path(id)).ok()?)
+            .ok()
+            .filter(|key| key.id() == id)
     }
 
     /// Returns the identifiers of all key files.

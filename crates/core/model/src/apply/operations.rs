@@ -290,7 +290,7 @@ impl State {
         }
 
         // This record keeps the moves of the owner's other addresses from counting again.
-        if tracks_failed_owners
+        if self.format.tracks_failed_owners()
             && is_automatic_failover
             && let Some(owner) = old_owner
         {

@@ -2,7 +2,6 @@
 //! guardian, the Redis endpoint and the former processes of reloads.
 
 use super::shared::NodeShared;
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::task::spawn_blocking;

@@ -40,7 +40,7 @@ pub(crate) struct HeaderChanges {
     place: SourceLocation,
     list: Vec<(HeaderName, HeaderOp)>,
     /// Whether the edits apply when the response is sent, not before the handler runs.
-    is_deferred: bool,
+    pub(crate) is_deferred: bool,
 }
 
 impl HeaderChanges {

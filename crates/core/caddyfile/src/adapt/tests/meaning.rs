@@ -225,7 +225,7 @@ fn a_line_with_a_harmless_equivalent_loads_with_a_note_or_a_warning() {
 fn a_header_matcher_keeps_the_case_of_its_value() {
     let regexes = |matcher: &str| {
         let text = site(&format!("@a header {matcher}\nrespond @a 200"));
-        let route = super::adapted(&text).routes.remove(0);
+        let route = adapted(&text).routes.remove(0);
         let regexes = route.matches.header_regex.into_values();
         regexes
             .map(|it| it.compiled().to_string())

@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use crate::samples::spec_with_one_site;
-use crate::{ClusterSpec, Command, Format, SiteName};
+use crate::{ClusterSpec, Command, SiteName};
 
 fn apply(edit: impl FnOnce(&mut ClusterSpec)) -> Command {
     let mut spec = spec_with_one_site();

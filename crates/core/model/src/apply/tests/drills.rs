@@ -132,7 +132,7 @@ fn moves_block_drills_but_drills_do_not_block_moves() {
     let operation = cluster.begin(OperationKind::Placement, 1);
     assert_eq!(blocked(&mut cluster, MINUTE), DrillBlock::Moving(operation));
 
-    let mut cluster = self::cluster();
+    let mut cluster = Cluster::new();
     cluster.move_to(OperationKind::Placement, 1);
     let drill = start_drill(&mut cluster);
 

@@ -1,6 +1,6 @@
 //! Selection of the managed Redis primary.
 
-use super::{Cluster, Command, Event, Format, NodeId, Refusal, Token, samples};
+use super::{Cluster, Command, Event, NodeId, Refusal, Token, samples};
 use crate::ids::{Epoch, Generation};
 use crate::redis::{REDIS_MOVES_MAX, RedisCommand, RedisIncarnation, RedisLoss, RedisMode};
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use super::{
     Cluster, Command, Effect, Format, NodeId, OperationKind, Proposal, Refusal, WallTime, abort,
-    begin, fence, ip, record_incarnation, samples,
+    begin, fence, ip, samples,
 };
 use crate::encoding::{decode_state, encode_state};
 use crate::spec::{ClusterSpec, HumanDuration, NodeKind};
@@ -349,14 +349,9 @@ fn a_graceful_stop_does_not_count_as_a_failure() {
     }
 }
 
-fn with_newest_format() -> Cluster {
-    let mut cluster = Cluster::new();
-    cluster
-}
-
 #[test]
 fn the_specification_history_is_kept_and_bounded() {
-    let mut cluster = with_newest_format();
+    let mut cluster = Cluster::new();
     let first = Arc::clone(cluster.state.spec.as_ref().unwrap());
     let applied_at = cluster.state.spec_revision;
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 7));
@@ -396,7 +391,7 @@ fn the_specification_history_is_kept_and_bounded() {
 
 #[test]
 fn the_specification_history_is_bounded_in_bytes() {
-    let mut cluster = with_newest_format();
+    let mut cluster = Cluster::new();
     for number in 0..20_u32 {
         cluster.done(changed(&cluster, |spec| {
             spec.routes[0].hosts = (0..4_000_u32)
@@ -465,7 +460,7 @@ fn an_older_format_keeps_no_specification_history() {
 
 #[test]
 fn ticket_keys_rotate_only_when_due() {
-    let mut cluster = with_newest_format();
+    let mut cluster = Cluster::new();
     let secret = |byte: u8| TicketSecret::new([byte; 32]);
     let rotate = |byte: u8| Command::RotateTicketKey {
         secret: secret(byte),

@@ -32,9 +32,6 @@ use twinsite_node_config::config::{parse_cluster, read_cluster_text, read_stored
 /// Default port on which an invitation listens.
 const INVITATION_PORT: u16 = 7_109;
 
-/// Maximum size of the file with a webhook's URL.
-const URL_BYTES_MAX: usize = 4_096;
-
 const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 
 /// `init`.
@@ -411,8 +408,7 @@ fn read_router_account(path: &Path, spec: &ClusterSpec) -> Result<ProviderAccoun
 
 /// Reads a webhook's URL. The URL is a secret, so no message repeats it.
 fn read_webhook_url(path: &Path) -> Result<String, CliError> {
-    let text = twinsite_diagnostics::read_text(path, URL_BYTES_MAX)?;
-    let url = text.trim();
+    let url = twinsite_diagnostics::read_secret(path)?;
     let is_url = url
         .parse::<http::Uri>()
         .is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
@@ -422,7 +418,7 @@ fn read_webhook_url(path: &Path) -> Result<String, CliError> {
             path.display()
         )));
     }
-    Ok(url.to_owned())
+    Ok(url)
 }
 
 /// Refuses to rename a cluster that has run, because that would replace every key in its folder.

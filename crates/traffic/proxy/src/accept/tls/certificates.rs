@@ -127,7 +127,7 @@ impl LoadedCertificate {
 
 fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
     let chain = twinsite_diagnostics::read_pem(path).and_then(|pem| {
-        twinsite_diagnostics::check_chain(&pem).map_err(std::io::Error::other)?;
+        twinsite_diagnostics::check_chain(&pem).map_err(io::Error::other)?;
         Ok(pem.into_bytes())
     });
     chain.map_err(|source| CertificateError::Read {
