@@ -218,8 +218,8 @@ mod tests {
                 "an IP address with a port",
             ),
             ("\nports = ", "\nports = 80 # ", "a list in brackets"),
-            ("[[site]]", "[site]", "double brackets"),
-            ("[[floating_ip]]", "[floating_ip]", "double brackets"),
+            ("[[site]]", "[site]", "duplicate key"),
+            ("[[floating_ip]]", "[floating_ip]", "duplicate key"),
             (
                 "version = 1",
                 "version = 1\ntiming.lease = 90",

@@ -37,7 +37,7 @@ fn the_meeting_service() {
     assert_eq!(toml(&adapted), include_str!("meeting.toml"));
     let mut places: Vec<_> = adapted.notes.iter().map(|note| note.place.line).collect();
     places.dedup();
-    assert_eq!(places, [1, 7, 8, 9, 14, 15, 16, 22, 23, 28, 30, 37, 41, 46]);
+    assert_eq!(places, [1, 7, 8, 9, 14, 15, 16, 22, 23, 28, 30, 37, 46]);
 
     // Only the operator knows whether the server speaks TLS.
     let [warning] = &adapted.traps[..] else {

@@ -459,6 +459,8 @@ fn the_breaker_counts_the_controllers_failovers_only() {
     cluster.unchanged(Command::ResetBreaker);
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 1_000));
     for _ in 0..100 {
+        // The breaker counts the loss of one owner only once.
+        cluster.state.lost_incarnations.clear();
         let operation = cluster.begin(OperationKind::Failover, 1);
         cluster.done(abort(operation));
     }
@@ -467,8 +469,8 @@ fn the_breaker_counts_the_controllers_failovers_only() {
 
 /// Two independent decisions of the controller may both reach the state machine.
 #[test]
-fn no_more_automatic_failovers_begin_than_the_policy_allows() {
-    let mut cluster = Cluster::new();
+fn an_older_format_begins_no_more_automatic_failovers_than_the_policy_allows() {
+    let mut cluster = Cluster::in_format(Format::FIRST);
     cluster.move_to(OperationKind::Placement, 1);
     for _ in 0..2 {
         let operation = cluster.begin(OperationKind::Failover, 3);

@@ -189,7 +189,7 @@ fn only_the_cluster_may_leave_a_server_without_its_node() {
 #[test]
 fn a_format_needs_only_the_members_that_have_started_if_they_are_a_majority() {
     let raise = |started: &[(u64, Format)], format: Format| {
-        let mut cluster = Cluster::new();
+        let mut cluster = Cluster::in_format(Format::FIRST);
         cluster
             .state
             .nodes

@@ -128,7 +128,7 @@ fn a_precondition_ignores_changes_of_other_objects() {
 fn a_specification_changes_only_the_objects_that_differ() {
     let mut cluster = Cluster::new();
     let spec = samples::spec();
-    let before = cluster.state.revision;
+    let before = cluster.state.spec_revision;
     let [removed, moved, same] =
         [0, 1, 2].map(|at| StateObject::Upstream(spec.upstreams[at].name.clone()));
     let mut changed = ClusterSpec::clone(&spec);

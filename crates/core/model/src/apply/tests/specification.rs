@@ -26,8 +26,8 @@ fn rename(spec: &mut ClusterSpec) {
 }
 
 #[test]
-fn a_held_address_is_neither_renamed_nor_changed_nor_given_away() {
-    let mut cluster = Cluster::new();
+fn an_older_format_refuses_to_change_a_held_address() {
+    let mut cluster = Cluster::in_format(Format::FIRST);
     cluster.move_to(OperationKind::Placement, 1);
     let held = Refusal::FloatingIpHeld(ip());
     assert!(
@@ -58,8 +58,8 @@ fn a_held_address_is_neither_renamed_nor_changed_nor_given_away() {
 }
 
 #[test]
-fn a_released_address_can_return_under_another_name() {
-    let mut cluster = Cluster::new();
+fn an_older_format_renames_an_address_only_after_its_release() {
+    let mut cluster = Cluster::in_format(Format::FIRST);
     cluster.move_to(OperationKind::Placement, 1);
     let removed = cluster.state.spec.as_ref().unwrap().floating_ips[0].clone();
     cluster.done(changed(&cluster, |spec| drop(spec.floating_ips.remove(0))));
@@ -88,8 +88,8 @@ fn a_released_address_can_return_under_another_name() {
 }
 
 #[test]
-fn an_address_that_is_being_moved_stays_in_the_specification() {
-    let mut cluster = Cluster::new();
+fn an_older_format_refuses_to_remove_an_address_that_is_being_moved() {
+    let mut cluster = Cluster::in_format(Format::FIRST);
     let operation = cluster.begin(OperationKind::Placement, 1);
     let moving = Refusal::FloatingIpMoving {
         ip: ip(),
@@ -453,7 +453,7 @@ fn more_than_a_hundred_nodes_need_the_format_that_allows_them() {
 
 #[test]
 fn an_older_format_keeps_no_specification_history() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::in_format(Format::FIRST);
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 7));
     assert!(cluster.state.earlier_specs.is_empty());
 }
