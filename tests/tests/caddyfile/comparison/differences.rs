@@ -180,6 +180,11 @@ pub(super) const DIFFERENCES: &[Difference] = &[
                 && it.twinsite["status"].starts_with(['4', '5'])
         },
     },
+    // Such files hold secrets, and are rarely meant to be public.
+    Difference {
+        name: "a file or folder whose name begins with a dot",
+        covers: |it| it.is_of_request("/.git/") && it.has_statuses("200", "404"),
+    },
     // The upstream is usually back, or replaced, within seconds.
     Difference {
         name: "an unreachable upstream",
