@@ -336,12 +336,10 @@ async fn every_line_of_the_meeting_service() {
     }
     service.wait_for_verdicts(&[("multiparty-3", "unhealthy")]);
     assert!(probes(&page) >= 2.0);
-    // A verdict needs two successful probes. A new instance is probed four times as often, with 10%
-    // jitter.
-    assert!(
-        known_well.as_secs_f64() > 30.0 / 4.0 * 0.9,
-        "{known_well:?}"
-    );
+    // With that interval, a dead instance would stay in use, so `adapt` keeps the default. The
+    // file's interval would have delayed the first verdict by a quarter of its length.
+    let limit = twinsite_test_support::time_limit(Duration::from_secs(6));
+    assert!(known_well < limit, "{known_well:?}");
     assert_eq!(file.0, [""; 0], "nobody has looked at these");
 }
 
@@ -521,11 +519,11 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
         left_out.elapsed()
     );
     file.cover("health_interval 5s");
-    // Two nodes probe, up to 10% early, with extra probes after failed requests.
+    // `adapt` keeps the shorter default, so two nodes probe more often than that interval allows.
     let elapsed = known_well.elapsed();
     let more = probes(&service.through(one, "/").await) - probes_before;
     assert!(
-        more <= 2.0 * (elapsed.as_secs_f64() / 4.5 + 2.0),
+        more > 2.0 * (elapsed.as_secs_f64() / 4.5 + 2.0),
         "{more} probes in {elapsed:?}"
     );
 
