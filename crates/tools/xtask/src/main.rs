@@ -55,8 +55,7 @@ enum Task {
     Lint,
     /// Fuzz the readers of HTTP/1, RESP, Caddyfiles and TOML with `cargo fuzz`
     Fuzz(fuzz::FuzzArguments),
-    /// Run the strict checks, in an estimated three hours; resumes an earlier run of the same
-    /// revision; reports in target/reports
+    /// Run the strict checks, in an estimated three hours; reports in target/reports
     Accept(accept::AcceptArguments),
     /// Compare with other programs, in the same run; reports in target/reports
     Bench(bench::BenchArguments),
