@@ -21,7 +21,7 @@ pub use loopback::{Loopback, address_is_free};
 pub use netlink::Layer;
 pub use netlink::{
     ClientPath, ExpectedHolder, ForwardedAddress, ForwardingError, HostFinding, HostListener,
-    HostListeners, Netlink, NetworkReading, OpenConnection, Program, ReplyRoute, TableSharing,
+    HostListeners, Netlink, NetworkReading, OpenConnection, Program, ReplyRoute,
     UNBLOCK_WINDOW_MAX, abort_connections, abort_listeners, clear, forward_media, install_rules,
     installed_rules, is_beyond_router, is_local, obstacle, packets_are_not_forwarded,
     preflight_check, remove_routed, remove_rules, route_replies, sending_connections, take_over,

@@ -34,7 +34,6 @@ mod shared_reading;
 pub use fence::firewall::{installed_rules, remove_rules};
 pub use fence::layers::Layer;
 pub use fence::layers::UNBLOCK_WINDOW_MAX;
-pub use fence::placement::TableSharing;
 pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
 pub use ice_checks::{IceCheck, IceCheckReader};
 pub(crate) use inspect::client_path::DISTANT_CLIENTS;
@@ -473,14 +472,13 @@ pub fn install_rules(
     name: &FloatingIpName,
     ip: IpAddr,
     interface: &InterfaceName,
-    sharing: TableSharing,
 ) -> Result<(), AddressProviderError> {
     let place = binding(name, ip, interface);
     let install = || {
         if is_local(ip)? {
             Ok(())
         } else {
-            Firewall::install_once(&place.name, ip, &place.interface, sharing)
+            Firewall::install_once(&place.name, ip, &place.interface)
         }
     };
     install().map_err(|error| refused(&place, &error))

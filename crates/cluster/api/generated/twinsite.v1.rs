@@ -1644,6 +1644,9 @@ pub struct Problem {
     /// Whether the problem is only that upstreams of a new cluster have not been started yet. It raises no alarm.
     #[prost(bool, tag = "12")]
     pub awaits_start: bool,
+    /// The reasons of single nodes that only repeat this problem. A client may leave them out where it shows those nodes.
+    #[prost(string, repeated, tag = "13")]
+    pub node_reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The most important fact about the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4852,7 +4855,7 @@ pub struct ApplySpecRequest {
     #[prost(bool, tag = "3")]
     pub force: bool,
     /// Length of a trial, in milliseconds, from a second to a day. If the change makes the service fail within that time, the
-    /// cluster restores the former specification. It needs format 17; a leader before version 0.17 ignores this field.
+    /// cluster restores the former specification.
     #[prost(uint64, optional, tag = "4")]
     pub trial_ms: ::core::option::Option<u64>,
 }
@@ -6586,6 +6589,12 @@ pub struct HostCheck {
     /// Absent in a demo, and if the node's version does not report it.
     #[prost(message, optional, tag = "18")]
     pub firewall: ::core::option::Option<FirewallReport>,
+    /// The failed entries of `upstream_probes` whose upstream has responded, but negatively.
+    #[prost(string, repeated, tag = "19")]
+    pub responding_upstreams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The failed entries of `peer_probes` whose host has refused the connection. The path to it is open.
+    #[prost(string, repeated, tag = "20")]
+    pub refusing_peers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The state of twinsite's firewall on a host.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

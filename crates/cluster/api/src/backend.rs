@@ -94,8 +94,8 @@ pub trait ApiBackend: Send + Sync + 'static {
     fn now(&self) -> twinsite_model::WallTime;
     /// Fails unless this node leads. The error names the leader, if it is reachable.
     fn require_leader(&self) -> Result<(), ApiError>;
-    /// Returns the settings for forwarded calls; `None` while a member is too old to accept them.
-    fn forwarding(&self) -> Option<ClientOptions>;
+    /// Returns the settings for forwarded calls.
+    fn forwarding(&self) -> ClientOptions;
     /// Returns the error for a lost quorum, which names the missing voters.
     fn no_quorum(&self) -> ApiError;
     /// Returns the current state, confirmed by a quorum round. A follower asks the leader for that.

@@ -134,9 +134,9 @@ impl Forwarder {
         }
     }
 
-    /// Returns the connection to the leader; `None` if the cluster does not forward calls yet.
+    /// Returns the connection to the leader; `None` if this node's credentials are unusable.
     fn channel(&self, leader: SocketAddr) -> Option<Channel> {
-        let options = self.backend.forwarding()?;
+        let options = self.backend.forwarding();
         let mut connection = self.connection.lock();
         if !connection
             .as_ref()

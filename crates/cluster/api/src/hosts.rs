@@ -2,9 +2,8 @@
 
 use crate::v1;
 use std::collections::{BTreeMap, BTreeSet};
-use twinsite_model::released_text;
 use twinsite_model::spec::{NodeSpec, RouteSpec, UpstreamSpec};
-use twinsite_model::{ClusterSpec, Format, NodeId, State, Verdict};
+use twinsite_model::{ClusterSpec, NodeId, State, Verdict};
 
 type Host<'a> = (&'a NodeSpec, &'a v1::HostCheck);
 
@@ -183,12 +182,8 @@ pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> V
             let failure = failure(checks, |check| check.upstream_probes.get(name.as_str()))?;
 
             // A server of a database responds, and says that it has the other role.
-            let mut errors = checks
-                .iter()
-                .filter_map(|check| check.upstream_probes.get(name.as_str()));
-            let has_responded = errors
-                .next()
-                .is_some_and(|error| released_text::is_negative_response(error));
+            let mut responding = checks.iter().flat_map(|check| &check.responding_upstreams);
+            let has_responded = responding.any(|it| it == name.as_str());
             let mut same_server = wanted.upstreams.iter().filter(|it| it.address == *address);
             if has_responded && same_server.any(|it| wanted.may_be_replica(&it.name)) {
                 return None;
@@ -204,16 +199,16 @@ pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> V
         .filter_map(|NodeSpec { id, name, peer, .. }| {
             let failure = failure(checks, |check| check.peer_probes.get(name.as_str()))?;
             let own = checks.iter().find(|check| check.node == id.0);
-            let Some(own) = own.filter(|check| check.error.is_empty()) else {
+            if own.is_none_or(|check| !check.error.is_empty()) {
                 return Some(format!(
                     "{name} does not report, so it cannot learn its new `peer` ({peer}), and \
                      would stay cut off; keep its former `peer` until it runs again"
                 ));
-            };
+            }
 
-            // A refusal shows that the path is open, and such a node moves its listener itself.
-            let moves_listener = Format::of_version(&own.version) >= Some(Format::MOVE_RESULTS);
-            if moves_listener && failure.contains("refused") {
+            // A refusal shows that the path is open, and the node moves its listener itself.
+            let mut refusing = checks.iter().flat_map(|check| &check.refusing_peers);
+            if refusing.any(|it| it == name.as_str()) {
                 return None;
             }
             Some(format!(
@@ -355,19 +350,17 @@ mod tests {
 
     #[test]
     fn a_new_peer_port_is_a_warning_only_if_the_node_would_not_follow() {
-        let warning = |version: &str, own_error: &str, probe: &str| {
+        let warning = |own_error: &str, refusing: &[&str]| {
             let (spec, mut checks) = cluster();
-            checks[0].version = version.to_owned();
             checks[0].error = own_error.to_owned();
-            checks[1].peer_probes = [("gra-1".to_owned(), probe.to_owned())].into();
+            checks[1].peer_probes = [("gra-1".to_owned(), "it failed".to_owned())].into();
+            checks[1].refusing_peers = refusing.iter().map(ToString::to_string).collect();
             failed_probes(&spec, &checks).concat()
         };
 
-        let refused = "Connection refused";
-        assert_eq!(warning("0.19.0", "", refused), "");
-        assert!(warning("0.18.0", "", refused).contains("until it listens"));
-        assert!(warning("0.19.0", "", "not connected").contains("until it listens"));
-        assert!(warning("", "it does not respond", refused).contains("cannot learn"));
+        assert_eq!(warning("", &["gra-1"]), "");
+        assert!(warning("", &[]).contains("until it listens"));
+        assert!(warning("it does not respond", &["gra-1"]).contains("cannot learn"));
     }
 
     #[test]

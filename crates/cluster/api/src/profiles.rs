@@ -33,7 +33,8 @@ fn longest_round_trip(checks: &[v1::HostCheck]) -> Worst {
     ))
 }
 
-/// Returns the longest round trip of the week. Older nodes know only the present one.
+/// Returns the longest round trip of the week. A node that has just started knows only the present
+/// one.
 fn worst_round_trip(checks: &[v1::HostCheck]) -> Worst {
     let remembering = measured(checks).filter(|(_, margins)| !margins.worst_voter.is_empty());
     let past = remembering.filter_map(|(node, margins)| {

@@ -2,7 +2,6 @@
 //! show these facts.
 
 use crate::{convert, v1};
-use twinsite_model::released_text::{self, NodeFaultSubject};
 
 /// One node's own view. Only the leader has explanations and connections.
 #[derive(Debug, Clone, Default)]
@@ -189,14 +188,12 @@ impl<'a> ClusterView<'a> {
             return line;
         };
 
-        // A problem about upstreams has the error of a probe, and a node's own line only refers to
-        // that.
-        let is_about_upstreams = NodeFaultSubject::of(reason) == NodeFaultSubject::Upstreams;
-        let is_known = known.any(|text| {
+        let is_quoted = known.any(|text| {
             text.rsplit_once(": ")
                 .is_some_and(|(_, end)| reason.ends_with(end))
-                || (is_about_upstreams && released_text::is_about_all_upstreams(text))
         });
+        let mut repeating = self.problems().iter().flat_map(|it| &it.node_reasons);
+        let is_known = is_quoted || repeating.any(|it| reason.ends_with(it));
         if is_known { head } else { line }
     }
 

@@ -50,6 +50,7 @@ pub(crate) fn moving(kind: OperationKind, steps: &[Step]) -> Operation {
         target_incarnation: Incarnation(1),
         by: String::new(),
         detection: Duration::ZERO,
+        is_attempt: false,
         overrides: Vec::new(),
         fence: None,
         token: None,

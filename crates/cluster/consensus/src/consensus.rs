@@ -322,7 +322,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         term: Option<u64>,
         proposal: &Proposal,
     ) -> Result<ApplyResult, ProposeError> {
-        let bytes = encoding::encode_proposal(proposal);
+        // The format only rises, so what this state allows is also allowed at the log's end.
+        let state = self.state();
+        state.check_may_propose(&proposal.command)?;
+
+        let bytes = encoding::encode_proposal(proposal, state.format);
         if bytes.len() > PROPOSAL_BYTES_MAX {
             return Err(ProposeError::TooLarge {
                 bytes: bytes.len(),
@@ -490,6 +494,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// Returns the generation on this node's disk: the number of forced recoveries, plus one.
     pub fn generation(&self) -> Generation {
         self.shared.local.generation()
+    }
+
+    /// Returns the newest format that this node reads.
+    pub fn format_max(&self) -> twinsite_model::Format {
+        self.options().format_max
     }
 
     /// Whether this ID belongs to a former member. Such an ID can never join again.

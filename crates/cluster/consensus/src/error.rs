@@ -123,6 +123,9 @@ pub enum ProposeError {
         /// The size limit, in bytes.
         max: usize,
     },
+    /// The cluster's format does not allow the command, which was not applied.
+    #[error(transparent)]
+    Format(#[from] twinsite_model::Refusal),
     /// The command may or may not be applied, now or later. Retry with the same request ID, or
     /// check the state.
     #[error("it is unknown whether the command was applied")]
@@ -136,7 +139,10 @@ impl ProposeError {
     /// Whether the same call, on this or another node, may succeed. [`Self::OutcomeUnknown`]
     /// counts, because commands carry a request id or are idempotent.
     pub fn retryable(&self) -> bool {
-        !matches!(self, Self::TooLarge { .. } | Self::Stopped(_))
+        !matches!(
+            self,
+            Self::TooLarge { .. } | Self::Format(_) | Self::Stopped(_)
+        )
     }
 
     /// Whether the command is guaranteed never to be applied.

@@ -30,7 +30,7 @@ pub enum LogHistory {
 }
 
 impl LogHistory {
-    /// Returns `None` for a program that sends no history.
+    /// Returns `None` for a record without a history.
     pub(crate) fn from_wire(history: Option<&pb::History>) -> Option<Self> {
         Some(match history?.kind? {
             Kind::Empty(_) => Self::Empty,

@@ -6,13 +6,13 @@ use crate::error::{RaftStartError, RaftStopReason};
 use crate::history::{FoundingId, HistoryRecord, LogHistory};
 use crate::options::RaftOptions;
 use crate::pb;
+use crate::transport::RefusalKind;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
-use twinsite_model::released_text::PeerRefusal;
-use twinsite_model::{ClusterName, DisabledRule, Format, Generation, NodeId};
+use twinsite_model::{ClusterName, DisabledRule, Generation, NodeId};
 
 /// Version of the protocol between nodes.
 pub(crate) const PROTOCOL: u32 = 1;
@@ -50,16 +50,10 @@ pub enum MessageRejection {
         ours: Generation,
     },
     /// The sender was removed from the cluster.
-    #[error(
-        "node {0} {words} from the cluster: it must join again under a new node id",
-        words = PeerRefusal::NodeRemoved.words()
-    )]
+    #[error("node {0} was removed from the cluster: it must join again under a new node id")]
     Retired(NodeId),
     /// The sender's disk ID differs from the one at first contact.
-    #[error(
-        "node {0} {words} than before: it must join again under a new node id",
-        words = PeerRefusal::AnotherDisk.words()
-    )]
+    #[error("node {0} has another disk than before: it must join again under a new node id")]
     OtherDisk(NodeId),
     /// Sender and receiver belong to different foundings, or the sender knows the receiver by a
     /// former disk.
@@ -78,6 +72,25 @@ pub enum MessageRejection {
     /// to expire.
     #[error("the node is not participating in consensus")]
     NotTakingPart,
+}
+
+impl MessageRejection {
+    /// Returns the kind, if the sender can name a remedy for it.
+    pub const fn kind(&self) -> Option<RefusalKind> {
+        match self {
+            Self::Retired(_) => Some(RefusalKind::NodeRemoved),
+            Self::OtherDisk(_) => Some(RefusalKind::AnotherDisk),
+            _ => None,
+        }
+    }
+
+    /// Adds the kind to the status that reports this rejection.
+    pub fn mark(&self, status: tonic::Status) -> tonic::Status {
+        match self.kind() {
+            Some(kind) => kind.mark(status),
+            None => status,
+        }
+    }
 }
 
 /// Reason why a peer's messages are rejected until an operator acts.
@@ -214,9 +227,12 @@ impl LocalIdentity {
             });
         }
 
+        let theirs = LogHistory::from_wire(header.history.as_ref());
+        let theirs = theirs.ok_or(MessageRejection::Malformed)?;
+
         self.admit_generation(Generation(header.generation))?;
         let from = NodeId(header.from);
-        let Err(conflict) = self.admit_history(from, header) else {
+        let Err(conflict) = self.admit_history(from, theirs, header) else {
             if self.conflicts().remove(&from).is_some() {
                 self.excluding.send_if_modified(|peers| peers.remove(&from));
             }
@@ -296,8 +312,12 @@ impl LocalIdentity {
 
     /// Compares the histories and disks of both sides. An empty node joins the sender's history. A
     /// voter that returns with another disk has lost its acknowledged entries and its vote.
-    fn admit_history(&self, from: NodeId, header: &pb::Header) -> Result<(), PeerConflict> {
-        let theirs = LogHistory::from_wire(header.history.as_ref());
+    fn admit_history(
+        &self,
+        from: NodeId,
+        theirs: LogHistory,
+        header: &pb::Header,
+    ) -> Result<(), PeerConflict> {
         let mut record = self.record();
         let history = self
             .common_history(&record, theirs)
@@ -310,8 +330,8 @@ impl LocalIdentity {
         // Two unnamed histories may differ, so one peer stops only a node that has applied no entry
         // yet.
         let is_proven = self.published.applied_index().is_none()
-            || (record.history != LogHistory::Unnamed && theirs == Some(record.history));
-        if is_replaced && !is_proven && theirs != Some(LogHistory::Empty) {
+            || (record.history != LogHistory::Unnamed && theirs == record.history);
+        if is_replaced && !is_proven && theirs != LogHistory::Empty {
             return Err(PeerConflict::OtherHistory);
         }
         if known.is_some_and(|disk| disk != header.disk) {
@@ -325,7 +345,7 @@ impl LocalIdentity {
         }
 
         // An empty peer has no vote or entry to lose, so it may still get another disk.
-        let is_first_contact = known.is_none() && theirs != Some(LogHistory::Empty);
+        let is_first_contact = known.is_none() && theirs != LogHistory::Empty;
         if is_first_contact || history != record.history {
             record
                 .disks
@@ -338,19 +358,15 @@ impl LocalIdentity {
     }
 
     /// Returns this node's history after a contact, or `None` if the peer has another one.
-    fn common_history(
-        &self,
-        record: &HistoryRecord,
-        theirs: Option<LogHistory>,
-    ) -> Option<LogHistory> {
+    fn common_history(&self, record: &HistoryRecord, theirs: LogHistory) -> Option<LogHistory> {
         let common = match (record.history, theirs) {
-            (ours, None | Some(LogHistory::Empty)) => Some(ours),
-            (LogHistory::Empty, theirs) => return theirs,
-            (ours, theirs) if Some(ours) == theirs => theirs,
-            (LogHistory::Unnamed, Some(LogHistory::Founded(founding)))
+            (ours, LogHistory::Empty) => Some(ours),
+            (LogHistory::Empty, theirs) => return Some(theirs),
+            (ours, theirs) if ours == theirs => Some(theirs),
+            (LogHistory::Unnamed, LogHistory::Founded(founding))
                 if self.may_descend_from(record, founding) =>
             {
-                theirs
+                Some(theirs)
             }
             _ => None,
         };
@@ -363,7 +379,7 @@ impl LocalIdentity {
     fn may_descend_from(&self, record: &HistoryRecord, founding: FoundingId) -> bool {
         let own = (founding.node == self.node).then_some(self.number);
         let known = own.or_else(|| record.disks.get(&founding.node).copied());
-        let may_lack_name = self.published.state().format < Format::FOUNDING;
+        let may_lack_name = !self.published.state().format.names_foundings();
         let may_descend = known.map_or(may_lack_name, |disk| disk == founding.disk);
         DisabledRule::UnnamedHistoryAdoptsAny.hook(may_descend, true)
     }

@@ -4,7 +4,6 @@ use crate::changes::StateBroadcast;
 use crate::consensus::instance::RaftInstance;
 use crate::disk::{self, Disk};
 use crate::elections::schedule::ElectionSchedule;
-use crate::history::LogHistory;
 use crate::identity::{LocalIdentity, MessageRejection};
 use crate::pb::{self, exchange_request::Body as Ask, exchange_response::Body as Answer};
 use crate::raft_types::{Snapshot, Types};
@@ -69,11 +68,8 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         };
 
         let from = match admitted {
-            // The sender finds the conflict in this node's header. An older program needs the
-            // error.
-            Err(MessageRejection::OtherHistory(from) | MessageRejection::OtherDisk(from))
-                if header.is_some_and(|header| header.history.is_some()) =>
-            {
+            // The sender finds the conflict in this node's header.
+            Err(MessageRejection::OtherHistory(from) | MessageRejection::OtherDisk(from)) => {
                 return Ok(pb::ExchangeResponse {
                     header: Some(self.local.header(from)),
                     body: None,
@@ -151,10 +147,6 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         let from = self.recognize(header)?;
         if !*self.started.borrow() || self.published.stopped().is_some() {
             return Err(MessageRejection::NotTakingPart);
-        }
-        if header.is_some_and(|header| header.history.is_none()) {
-            // The message of an older program may leave a vote or entries.
-            self.local.begin_history(LogHistory::Unnamed);
         }
         Ok(from)
     }

@@ -57,8 +57,8 @@ pub use recovery::{RecoveryError, RecoveryOutcome, recover, recover_disk};
 pub use status::{LogIndex, MemberRole, MemberStatus, RaftStatus};
 pub use tokio_runtime::TokioRuntime;
 pub use transport::{
-    ConnectionRing, RING_SIZE_MAX, RaftDestination, RaftTrafficClass, SilenceTimer,
-    SnapshotTransfer, Transport, TransportError,
+    ConnectionRing, PeerRefusal, RING_SIZE_MAX, RaftDestination, RaftTrafficClass, RefusalKind,
+    SilenceTimer, SnapshotTransfer, Transport, TransportError,
 };
 
 #[cfg(test)]

@@ -25,7 +25,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::NodeId;
-use twinsite_model::released_text::PeerRefusal;
 
 /// Maximum bytes of entries in one message, unless a single entry is larger.
 const APPEND_BYTES: usize = 1 << 20;
@@ -233,13 +232,9 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
             Ok(response) => match response.header.and_then(|header| header.history?.kind) {
                 Some(Kind::Empty(pb::EmptyHistory { founds })) => FoundingAnswer::Empty { founds },
                 Some(Kind::Unnamed(_) | Kind::Founded(_)) => FoundingAnswer::HasHistory,
-                None => self.ask_older_program(ttl).await,
+                None => FoundingAnswer::Silent,
             },
             Err(RaftCallError::Transport(TransportError::Refused(why))) => {
-                // An older program gives this reason only as text.
-                if PeerRefusal::of(&why) == Some(PeerRefusal::AnotherDisk) {
-                    self.local.stop_for_lost_disk(self.to.node);
-                }
                 tracing::warn!(peer = %self.to.node, %why, "bootstrap rejected");
                 FoundingAnswer::HasHistory
             }
@@ -249,34 +244,6 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
                 FoundingAnswer::HasHistory
             }
             Err(_) => FoundingAnswer::Silent,
-        }
-    }
-
-    /// An older program names no history. A pre-vote has no effect there, and its response shows
-    /// log and term.
-    async fn ask_older_program(&self, ttl: Duration) -> FoundingAnswer {
-        let vote = pb::Vote {
-            term: 0,
-            node: self.local.header(self.to.node).from,
-            committed: false,
-        };
-        let ballot = pb::Ballot {
-            vote: Some(vote),
-            last: None,
-            transfer: false,
-        };
-
-        match self
-            .call(RaftTrafficClass::Urgent, Ask::PreVote(ballot), ttl)
-            .await
-        {
-            Ok(Answer::PreVote(result))
-                if result.last.is_some() || result.vote.is_some_and(|vote| vote.term > 0) =>
-            {
-                FoundingAnswer::HasHistory
-            }
-            Ok(Answer::PreVote(_)) => FoundingAnswer::Empty { founds: false },
-            _ => FoundingAnswer::Silent,
         }
     }
 

@@ -102,8 +102,8 @@ impl StateMachine {
             }
             Payload::Normal(command) => {
                 let index = entry.log_id.index;
-                let proposal =
-                    encoding::decode_proposal_as(&command.0, self.format_max).map_err(|error| {
+                let (format, proposal) = encoding::decode_entry(&command.0, self.format_max)
+                    .map_err(|error| {
                         // Never skip an unreadable entry, because this node's state would diverge
                         // from the others.
                         let reason = RaftStopReason::Undecodable {
@@ -115,7 +115,7 @@ impl StateMachine {
                     })?;
 
                 let before = core.state.revision;
-                let applied = core.state.apply(index, &proposal);
+                let applied = core.state.apply_entry(index, format, &proposal);
                 if applied.revision != before {
                     self.published.publish(StateChange {
                         revision: applied.revision,

@@ -7,6 +7,10 @@ mod silence;
 pub use connection_ring::{ConnectionRing, RING_SIZE_MAX};
 pub use silence::SilenceTimer;
 
+mod refusal;
+
+pub use refusal::{PeerRefusal, RefusalKind};
+
 use crate::identity::MessageRejection;
 use crate::pb;
 use bytes::Bytes;
@@ -55,14 +59,17 @@ pub enum TransportError {
     OtherGeneration(Generation),
     /// The peer rejected the message.
     #[error("refused: {0}")]
-    Refused(String),
+    Refused(PeerRefusal),
 }
 
 impl From<MessageRejection> for TransportError {
     fn from(refused: MessageRejection) -> Self {
         match refused {
             MessageRejection::OtherGeneration { ours, .. } => Self::OtherGeneration(ours),
-            other => Self::Refused(other.to_string()),
+            other => Self::Refused(PeerRefusal {
+                kind: other.kind(),
+                message: other.to_string(),
+            }),
         }
     }
 }

@@ -5,7 +5,7 @@
 //! The logic is level-triggered, so a lost input delays a decision but never loses it.
 
 use crate::duties::drills;
-use crate::duties::leadership::TransferPlanner;
+use crate::duties::memory::DutyMemory;
 use crate::evidence::clock::ClusterClock;
 use crate::evidence::contact::Contacts;
 use crate::evidence::grade::Outside;
@@ -47,7 +47,7 @@ pub struct Controller {
     pub(crate) clock: ClusterClock,
     pub(crate) tickets: u64,
     rounds: u64,
-    pub(crate) transfer_planner: TransferPlanner,
+    pub(crate) duties: DutyMemory,
     /// The last leader's alarms. They stand until this leader has evaluated the conditions itself.
     pub(crate) inherited_alarms: BTreeMap<&'static str, u32>,
     /// The requests that wait for first reports, the oldest first.
@@ -89,7 +89,7 @@ impl Controller {
             clock: ClusterClock::default(),
             tickets: 0,
             rounds: 0,
-            transfer_planner: TransferPlanner::default(),
+            duties: DutyMemory::default(),
             inherited_alarms: BTreeMap::new(),
             held_requests: Vec::new(),
         }
@@ -163,7 +163,9 @@ impl Controller {
             affected = affected.union(self.apply_input(now, wall, state, input, &mut effects));
         }
 
-        self.correct_clock(now, own_wall, state, &mut effects);
+        if !state.awaits_raise() {
+            self.correct_clock(now, own_wall, state, &mut effects);
+        }
         // An automatic decision that has waited for the same reports must not overtake an operator.
         self.resume_held_requests(now, wall, state, &mut effects);
         self.decide(now, wall, state, &affected, &mut effects);
@@ -373,6 +375,26 @@ impl Controller {
         })
     }
 
+    /// Like [`Self::leader_view`], with the memory that a duty may change meanwhile.
+    pub(crate) fn view_for_duty<'a>(
+        &'a mut self,
+        now: BootTime,
+        wall: WallTime,
+        state: &'a State,
+    ) -> Option<(View<'a>, &'a mut DutyMemory)> {
+        let view = View {
+            leader: self.me,
+            leader_term: self.leader_term.as_ref()?,
+            index: &self.index,
+            state,
+            spec: state.spec.as_ref()?,
+            timing: &self.timing,
+            now,
+            wall,
+        };
+        Some((view, &mut self.duties))
+    }
+
     /// Runs a closure on a read-only view. The closure also learns whether this node leads. On a
     /// follower the view has no evidence.
     fn with_view<T>(
@@ -478,6 +500,7 @@ impl Controller {
         if let Some((term, elected_at)) = self.leading {
             let lease_manager = LeaseManager::new(elected_at, state.lease_bound());
             self.leader_term = Some(LeaderTerm::new(term, elected_at, lease_manager));
+            self.duties.begin_term(elected_at);
         }
     }
 

@@ -6,6 +6,7 @@
 use crate::controller::{Controller, EvaluationScope};
 use crate::duties::application::{self, ApplicationDecision};
 use crate::duties::leadership::TransferDecision;
+use crate::duties::memory::DutyMemory;
 use crate::duties::{drills, format, longer_leases, pause, rooms, writers};
 use crate::evidence::leader_term::{FailedTask, Subject};
 use crate::evidence::view::View;
@@ -50,13 +51,19 @@ impl Controller {
             effects,
             wake: None,
         };
-        if !matches!(affected, EvaluationScope::Nothing) {
+        let is_affected = !matches!(affected, EvaluationScope::Nothing);
+        if is_affected && !state.awaits_raise() {
             // This comes first, so that the state has the end of an outage when its move ends.
             pass.measure_outages();
         }
 
         match affected {
             EvaluationScope::Nothing => {}
+            // No other decision knows the rules of an old format.
+            _ if state.awaits_raise() => {
+                pass.raise_format();
+                pass.update_alarms();
+            }
             EvaluationScope::Addresses(seen) => {
                 for ip in &spec.floating_ips {
                     let moving = state
@@ -89,6 +96,7 @@ impl Controller {
                 pass.place_application();
                 pass.judge_entrances();
                 pass.record_late_arrivals();
+                pass.raise_format();
                 pass.maintain_state();
                 pass.update_alarms();
                 pass.judge_trial();
@@ -150,6 +158,11 @@ struct EvaluationPass<'a> {
 impl EvaluationPass<'_> {
     fn view(&self) -> Option<View<'_>> {
         self.controller.leader_view(self.now, self.wall, self.state)
+    }
+
+    fn view_for_duty(&mut self) -> Option<(View<'_>, &mut DutyMemory)> {
+        self.controller
+            .view_for_duty(self.now, self.wall, self.state)
     }
 
     /// Returns the view, unless a proposal on this subject is pending. The outcome of that proposal
@@ -301,7 +314,7 @@ impl EvaluationPass<'_> {
         };
 
         let mut worse_since = None;
-        match application::decide(&view, view.leader_term.duties.application_worse_since) {
+        match application::decide(&view, self.controller.duties.application_worse_since) {
             ApplicationDecision::Stay => {}
             ApplicationDecision::Wait { since, until } => {
                 worse_since = Some(since);
@@ -312,9 +325,7 @@ impl EvaluationPass<'_> {
             }
         }
 
-        if let Some(leader_term) = &mut self.controller.leader_term {
-            leader_term.duties.application_worse_since = worse_since;
-        }
+        self.controller.duties.application_worse_since = worse_since;
     }
 
     /// Withdraws addresses that are held but no longer wanted.
@@ -470,18 +481,21 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Maintains pauses, drills, the storage format, the lease bound and rooms, and resolves
-    /// revocations with an unknown outcome.
+    fn raise_format(&mut self) {
+        if let Some((subject, command)) = self.view().and_then(|view| format::upgrade(&view)) {
+            self.propose(&subject, vec![command]);
+        }
+    }
+
+    /// Maintains pauses, drills, the lease bound and rooms, and resolves revocations with an unknown
+    /// outcome.
     fn maintain_state(&mut self) {
         let Some(view) = self.view() else { return };
         let wakes = [pause::wake(&view), drills::wake(&view)];
         let ends = pause::expiry(&view)
             .into_iter()
             .chain(drills::expiry(&view));
-        let due: Vec<_> = ends
-            .chain(format::upgrade(&view))
-            .chain(longer_leases::expiry(&view))
-            .collect();
+        let due: Vec<_> = ends.chain(longer_leases::expiry(&view)).collect();
 
         let barrier = view.leader_term.needs_barrier().then(barrier);
         for wake in wakes {
@@ -499,7 +513,7 @@ impl EvaluationPass<'_> {
             return;
         };
 
-        let next = view.leader_term.duties.rooms_maintained_at + interval;
+        let next = self.controller.duties.rooms_maintained_at + interval;
         if self.now < next {
             self.wake_at(Some(next));
             return;
@@ -509,9 +523,9 @@ impl EvaluationPass<'_> {
             .into_iter()
             .map(|(_, command)| command)
             .collect();
+        self.controller.duties.rooms_maintained_at = self.now;
         if let Some(leader_term) = &mut self.controller.leader_term {
-            leader_term.duties.rooms_maintained_at = self.now;
-            leader_term.duties.rooms_in_use.clear(); // Rooms in use will be reported again.
+            leader_term.rooms_in_use.clear(); // Rooms in use will be reported again.
         }
         self.wake_at(Some(self.now + interval));
         if !commands.is_empty() {
@@ -601,22 +615,19 @@ impl EvaluationPass<'_> {
 
     /// Measures the outages, and records them.
     fn measure_outages(&mut self) {
-        let Some(leader_term) = &mut self.controller.leader_term else {
+        let Some((view, memory)) = self.view_for_duty() else {
             return;
         };
 
-        // The view borrows the whole term, so the meter leaves the term while it measures.
-        let mut meter = std::mem::take(&mut leader_term.duties.outages);
-        let Some(view) = self.view() else { return };
-        let next = meter.measure(&view, self.controller.me);
-        let may_propose = view
-            .leader_term
-            .proposals
-            .may_propose(self.now, &Subject::Outages);
+        let meter = &mut memory.outages;
+        let next = meter.measure(&view, view.leader);
+        let proposals = &view.leader_term.proposals;
+        let may_propose = proposals.may_propose(view.now, &Subject::Outages);
         let command = if may_propose { meter.command() } else { None };
 
+        let running = meter.running();
         if let Some(leader_term) = &mut self.controller.leader_term {
-            leader_term.duties.outages = meter;
+            leader_term.running_outages = running;
         }
         self.wake_at(Some(next));
         if let Some(command) = command {
@@ -629,35 +640,29 @@ impl EvaluationPass<'_> {
         if !has_any {
             return;
         }
-        let Some(view) = self.view() else {
+        let Some((view, memory)) = self.view_for_duty() else {
             return;
         };
 
-        let mut judge = view.leader_term.duties.entrances.clone();
-        let commands = judge.judge(&view);
-        self.wake_at(Some(judge.next_judgement));
-        if let Some(leader_term) = &mut self.controller.leader_term {
-            leader_term.duties.entrances = judge;
-        }
+        let commands = memory.entrances.judge(&view);
+        let next = memory.entrances.next_judgement;
+        self.wake_at(Some(next));
         if !commands.is_empty() {
             self.propose(&Subject::Entrances, commands);
         }
     }
 
     fn judge_trial(&mut self) {
-        let Some(view) = self
-            .view()
-            .filter(|view| view.state.running_trial().is_some())
-        else {
+        if self.state.running_trial().is_none() {
+            return;
+        }
+        let Some((view, memory)) = self.view_for_duty() else {
             return;
         };
 
-        let mut judge = view.leader_term.duties.trial;
-        let command = judge.judge(&view, self.controller.me);
-        if let Some(leader_term) = &mut self.controller.leader_term {
-            leader_term.duties.trial = judge;
-        }
-        self.wake_at(Some(judge.next_judgement));
+        let command = memory.trial.judge(&view, view.leader);
+        let next = memory.trial.next_judgement;
+        self.wake_at(Some(next));
         if let Some(command) = command {
             self.propose(&Subject::Trial, vec![command]);
         }
@@ -666,11 +671,9 @@ impl EvaluationPass<'_> {
     /// Transfers the Raft leadership if this node has a fault, or another voter is better placed.
     /// With a leader outside the owners' site, the loss of that site needs no election.
     fn place_leadership(&mut self) {
-        let mut planner = std::mem::take(&mut self.controller.transfer_planner);
         let next = self
-            .view()
-            .map(|view| planner.next(&view, self.controller.me));
-        self.controller.transfer_planner = planner;
+            .view_for_duty()
+            .map(|(view, memory)| memory.transfers.next(&view, view.leader));
 
         match next {
             None => {}

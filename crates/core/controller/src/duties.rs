@@ -6,6 +6,7 @@ pub(crate) mod entrances;
 pub(crate) mod format;
 pub(crate) mod leadership;
 pub(crate) mod longer_leases;
+pub(crate) mod memory;
 pub(crate) mod outages;
 pub(crate) mod pause;
 pub(crate) mod records;

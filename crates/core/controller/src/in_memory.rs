@@ -47,6 +47,12 @@ impl InMemoryCluster {
             index: 0,
             sequence: 0,
         };
+        let format = Format::NEWEST;
+        cluster.commit(&Proposal::by_controller(
+            wall,
+            Command::RaiseFormat { format },
+        ));
+
         let spec = Arc::new(spec);
         cluster.commit(&Proposal::by_controller(
             wall,

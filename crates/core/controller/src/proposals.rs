@@ -15,8 +15,8 @@ use crate::moves::{journal, manual_moves, spare};
 use crate::operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use crate::{quorum_guard, redis};
 use twinsite_model::{
-    ApplyResult, BootTime, Command, FloatingIpName, Format, MoveKind, NodeId, OperationKind,
-    Proposal, Reason, Refusal, State, WallTime, apply,
+    ApplyResult, BootTime, Command, FloatingIpName, MoveKind, NodeId, OperationKind, Proposal,
+    Reason, Refusal, State, WallTime, apply,
 };
 
 impl Controller {
@@ -108,6 +108,9 @@ impl Controller {
 
         if matches!(&outcome, Ok(ApplyResult { result: Ok(_), .. })) {
             note_success(leader_term, now, &pending);
+            if pending.subject == Subject::Outages {
+                self.duties.outages.recorded();
+            }
         } else {
             prepare_retry(leader_term, now, &pending.subject);
         }
@@ -138,7 +141,9 @@ impl Controller {
         };
 
         for (subject, command) in records::from_report(&view, report) {
-            self.propose_own(now, wall, &subject, vec![command], effects);
+            if state.check_may_propose(&command).is_ok() {
+                self.propose_own(now, wall, &subject, vec![command], effects);
+            }
         }
     }
 
@@ -312,11 +317,7 @@ impl Controller {
                     deadline,
                 })
             }
-            // In older formats, the state machine would replace another member that has this ID.
-            OperatorAction::PutNode(node) => match apply::id_in_use(spec, node) {
-                Some(refusal) => Err(refusal.into()),
-                None => plain(Command::PutNode { node: node.clone() }),
-            },
+            OperatorAction::PutNode(node) => plain(Command::PutNode { node: node.clone() }),
             OperatorAction::RemoveNode(node) => {
                 quorum_guard::check_removal(&view, self.me, *node)?;
                 exclude(Command::RetireNode { node: *node })
@@ -413,13 +414,9 @@ fn track_revocation(
     }
 }
 
-/// Ends the back-off of an accepted proposal's subject, and notes recorded outages or an aborted
-/// move.
+/// Ends the back-off of an accepted proposal's subject, and notes an aborted move.
 fn note_success(leader_term: &mut LeaderTerm, now: BootTime, pending: &PendingProposal) {
     leader_term.proposals.succeeded(&pending.subject);
-    if pending.subject == Subject::Outages {
-        leader_term.duties.outages.recorded();
-    }
 
     // Placement reads this time, so that it does not repeat the aborted move immediately.
     if let Some(ip) = &pending.aborts {
@@ -445,35 +442,22 @@ enum PreparedRequest {
     Propose(Box<PendingProposal>, Box<Proposal>),
 }
 
-/// Returns the proposal of a request. Rejects one that a member with an older version could not
-/// decode.
+/// Returns the proposal of a request. Rejects one that the cluster's format does not allow.
 fn proposal(
     at: WallTime,
     state: &State,
     request: &OperatorRequest,
     command: Command,
 ) -> Result<Proposal, Refusal> {
-    let id = request.request.clone();
-    let proposal = Proposal {
+    state.check_may_propose(&command)?;
+    Ok(Proposal {
         at,
         by: request.by.clone(),
-        request: if state.format < Format::API {
-            id.map(|id| id.with_digest(None))
-        } else {
-            id
-        },
+        request: request.request.clone(),
         expected_revision: request.expected_revision,
         preconditions: request.preconditions.clone(),
         command,
-    };
-
-    let required = proposal.required_format();
-    let raises_format = matches!(proposal.command, Command::RaiseFormat { .. });
-    if required > state.format && !raises_format {
-        Err(Refusal::FormatTooNew(required))
-    } else {
-        Ok(proposal)
-    }
+    })
 }
 
 fn answer(

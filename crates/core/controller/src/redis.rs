@@ -39,11 +39,11 @@ use servers::{
     last_busy, owner_contact, server, servers,
 };
 use std::time::Duration;
-use twinsite_model::released_text::RedisSwitchKind;
+use twinsite_model::RedisSwitchKind;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    BootTime, Command, DisabledRule, Format, NodeId, PrimaryToken, RedisCommand, RedisLoss,
-    RedisMode, RedisPrimary, RedisSwitch,
+    BootTime, Command, DisabledRule, NodeId, PrimaryToken, RedisCommand, RedisLoss, RedisMode,
+    RedisPrimary, RedisSwitch,
 };
 
 /// Timeout for two servers to swap roles gracefully, after which the old primary continues.
@@ -55,7 +55,7 @@ const ROLE_SWAP_TIMEOUT: Duration = Duration::from_secs(3);
 const FOLLOW_DELAY: Duration = Duration::from_mins(10);
 
 fn is_managed(view: &View<'_>) -> bool {
-    !view.spec.redis.servers.is_empty() && view.state.format >= Format::REDIS
+    !view.spec.redis.servers.is_empty()
 }
 
 /// Returns the next action for the managed Redis.
@@ -84,14 +84,15 @@ pub(crate) fn switch_command(
     }
 
     let redis = &view.state.redis;
-    let begin = |why| RedisCommand::Begin {
+    let begin = |kind, why| RedisCommand::Begin {
         from: redis.token(),
         to: Some(to),
+        kind,
         why,
     };
     let (Some(target), Some(_silent_host)) = (server(view, to), copies::silent_host_to_await(view))
     else {
-        return Ok(may_switch(view, to)?.then(|| begin(why.to_owned())));
+        return Ok(may_switch(view, to)?.then(|| begin(RedisSwitchKind::Ordinary, why.to_owned())));
     };
 
     // The cluster waits for a silent server, and the operator's choice discards that server's data.
@@ -103,7 +104,10 @@ pub(crate) fn switch_command(
             (to, target),
             loss(view, last, (to, target)),
         ),
-        _ => begin(RedisSwitchKind::Discard.reason(why)),
+        _ => begin(
+            RedisSwitchKind::Discard,
+            format!("without a good copy: {why}"),
+        ),
     }))
 }
 
@@ -306,7 +310,7 @@ fn switch_from_running(
         return NextAction::wait(Some(until), "the owner to be heard");
     }
     if is_automatic && let Some((to, why)) = impairment::takeover(view, primary, seen) {
-        return begin(primary, Some(to), why);
+        return begin_as(RedisSwitchKind::Takeover, primary, Some(to), why);
     }
 
     match replica_at_new_owner_site(view, primary) {
@@ -334,9 +338,19 @@ fn lost(view: &View<'_>, primary: &RedisPrimary) -> String {
 }
 
 fn begin(primary: &RedisPrimary, to: Option<NodeId>, why: String) -> NextAction {
+    begin_as(RedisSwitchKind::Ordinary, primary, to, why)
+}
+
+fn begin_as(
+    kind: RedisSwitchKind,
+    primary: &RedisPrimary,
+    to: Option<NodeId>,
+    why: String,
+) -> NextAction {
     NextAction::propose([Command::Redis(RedisCommand::Begin {
         from: Some(primary.token),
         to,
+        kind,
         why,
     })])
 }
@@ -450,7 +464,7 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
     if let Some(silent) = copies::silent_host_to_await(view) {
         // The silent server may have the only good copy, which only an operator may give up.
         // `switch_command` records that decision in the switch's reason.
-        let may_discard = RedisSwitchKind::of(&switch.why) == RedisSwitchKind::Discard;
+        let may_discard = switch.kind == RedisSwitchKind::Discard;
         if may_discard
             && let Some(to) = switch.to
             && let Some(target) = server(view, to)

@@ -72,6 +72,8 @@ pub struct NodeReport {
     /// Reason why the node cannot take an address now, such as a missing certificate or upstream
     /// pool; `None` if it can.
     pub not_ready: Option<String>,
+    /// Why the node can serve no client at a TLS port; `None` if it can.
+    pub certificate_fault: Option<CertificateFault>,
     /// Whether the node is shutting down or being drained by an operator, and must get no address.
     pub draining: bool,
     /// Whether the node reaches the session store.
@@ -82,10 +84,10 @@ pub struct NodeReport {
     /// The recent round trips to the voters, as far as several pings confirm them. The entry for
     /// the node itself is the time of a commit to its log.
     pub round_trips: BTreeMap<NodeId, RoundTrip>,
-    /// Further results for the links to the voters. An older node sends none.
+    /// Further results for the links to the voters.
     pub links: BTreeMap<NodeId, LinkView>,
-    /// All of the node's health votes; `None` leaves them unchanged. Nodes send it before
-    /// [`Format::SCALE`].
+    /// All of the node's health votes; `None` leaves them unchanged. A real node sends only
+    /// `vote_changes`.
     pub upstreams: Option<Vec<UpstreamView>>,
     /// The node's health votes that the leader has not acknowledged, and some repeated ones.
     pub vote_changes: Box<VoteChanges>,
@@ -366,6 +368,14 @@ pub struct LoadView {
     pub is_busy: bool,
 }
 
+/// Why none of a node's certificates for clients is usable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CertificateFault {
+    Expired,
+    /// A certificate is missing, unreadable, or not valid yet.
+    Unusable,
+}
+
 impl NodeReport {
     /// Returns the fault of the disk, if the node is stopping with one.
     pub fn fatal_fault(&self) -> Option<&str> {
@@ -385,6 +395,7 @@ impl NodeReport {
             applied: Revision(0),
             writers_followed: Revision(0),
             not_ready: None,
+            certificate_fault: None,
             draining: false,
             store: StoreView::Embedded,
             peers_heard: BTreeSet::new(),

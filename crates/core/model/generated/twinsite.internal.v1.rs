@@ -413,6 +413,9 @@ pub struct BeginRedisSwitch {
     /// The reason for the switch.
     #[prost(string, tag = "3")]
     pub why: ::prost::alloc::string::String,
+    /// Since format 20. Before, the start of `why` told it.
+    #[prost(enumeration = "LogRedisSwitchKind", tag = "4")]
+    pub kind: i32,
 }
 /// Records that endpoints can no longer use the old primary Redis.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -504,6 +507,9 @@ pub struct RetireNode {
     /// The node's id.
     #[prost(uint64, tag = "1")]
     pub node: u64,
+    /// Whether the node is lost in any case. Since format 20. Before, a node as the author told it.
+    #[prost(bool, tag = "2")]
+    pub is_lost: bool,
 }
 /// Lets the cluster use a newer format.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -591,6 +597,9 @@ pub struct BeginOperation {
     /// Since format 16. Time from the start of the outage to this decision.
     #[prost(uint64, tag = "9")]
     pub detection_ns: u64,
+    /// Whether only probes from outside show the fault. Since format 20. Before, a line of `evidence` told it.
+    #[prost(bool, tag = "10")]
+    pub is_attempt: bool,
 }
 /// Records the start of a step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1159,6 +1168,9 @@ pub struct SnapshotRedisSwitch {
     /// Whether endpoints can no longer use the last primary.
     #[prost(bool, tag = "5")]
     pub fenced: bool,
+    /// As in `BeginRedisSwitch`.
+    #[prost(enumeration = "LogRedisSwitchKind", tag = "6")]
+    pub kind: i32,
 }
 /// A change of the primary.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1187,6 +1199,9 @@ pub struct SnapshotRedisMove {
     /// The possible data loss.
     #[prost(message, optional, tag = "8")]
     pub loss: ::core::option::Option<LogRedisLoss>,
+    /// As in `BeginRedisSwitch`.
+    #[prost(enumeration = "LogRedisSwitchKind", tag = "9")]
+    pub kind: i32,
 }
 /// A secret behind TLS session tickets.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1527,6 +1542,9 @@ pub struct SnapshotOperation {
     /// Since format 16. Time from the start of the outage to the decision.
     #[prost(uint64, tag = "16")]
     pub detection_ns: u64,
+    /// As in `BeginOperation`.
+    #[prost(bool, tag = "17")]
+    pub is_attempt: bool,
 }
 /// One entry of the journal.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1684,6 +1702,39 @@ impl LogRedisMode {
             "LOG_REDIS_MODE_UNSPECIFIED" => Some(Self::Unspecified),
             "LOG_REDIS_MODE_PAIRED" => Some(Self::Paired),
             "LOG_REDIS_MODE_SOLO" => Some(Self::Solo),
+            _ => None,
+        }
+    }
+}
+/// The kind of a switch of the primary Redis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LogRedisSwitchKind {
+    /// An ordinary switch.
+    Unspecified = 0,
+    /// A replica replaces a primary that runs, but cannot serve.
+    Takeover = 1,
+    /// An operator permits the loss of a silent server's data.
+    Discard = 2,
+}
+impl LogRedisSwitchKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "LOG_REDIS_SWITCH_KIND_UNSPECIFIED",
+            Self::Takeover => "LOG_REDIS_SWITCH_KIND_TAKEOVER",
+            Self::Discard => "LOG_REDIS_SWITCH_KIND_DISCARD",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOG_REDIS_SWITCH_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "LOG_REDIS_SWITCH_KIND_TAKEOVER" => Some(Self::Takeover),
+            "LOG_REDIS_SWITCH_KIND_DISCARD" => Some(Self::Discard),
             _ => None,
         }
     }

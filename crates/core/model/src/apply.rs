@@ -7,10 +7,11 @@ mod automation;
 mod clock;
 mod drills;
 mod entrances;
+mod formats;
 mod history;
 mod members;
 mod move_results;
-mod old_rules;
+pub(crate) mod old_rules;
 mod operations;
 mod outages;
 mod provider_calls;
@@ -24,10 +25,10 @@ mod upstreams;
 mod writers;
 
 pub use drills::DrillBlock;
-pub use members::id_in_use;
 
 use crate::command::{Command, Proposal};
 use crate::event::Event;
+use crate::format::Format;
 use crate::ids::{OperationId, Revision, UpstreamName};
 use crate::state::{AHEAD_MAX, Drain, NodeIncarnation, Pause, Pin, State};
 pub use refusal::Refusal;
@@ -72,9 +73,14 @@ enum Admission {
 type HandlerResult = Result<(Effect, Vec<Event>), Refusal>;
 
 impl State {
-    /// Applies one committed command. Only a command that changes the state gets a revision and
-    /// events, and has its request id remembered.
+    /// Like [`Self::apply_entry`], for a proposal that has not passed through a log.
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> ApplyResult {
+        self.apply_entry(index, proposal.command.required_format(), proposal)
+    }
+
+    /// Applies one committed command, whose entry names `format` in its header. Only a command that
+    /// changes the state gets a revision and events, and has its request id remembered.
+    pub fn apply_entry(&mut self, index: u64, format: Format, proposal: &Proposal) -> ApplyResult {
         assert!(
             index > self.revision.0,
             "log entries are applied in order: {index} after {}",
@@ -91,7 +97,7 @@ impl State {
 
         // `admit` changes nothing. It recognises a retry, and rejects a command that expects other
         // revisions or needs a newer format.
-        let handled = match self.admit(proposal) {
+        let handled = match self.admit(format, proposal) {
             Ok(Admission::New) => self.execute(Revision(index), proposal),
             Ok(Admission::Repeated(revision)) => Ok((Effect::Repeated(revision), Vec::new())),
             Err(refusal) => Err(refusal),
@@ -185,7 +191,8 @@ impl State {
             } => Ok(self.record_move_result(ip, *node, *took, failure.as_deref())),
             Command::RequestRehearsal { spare } => Ok(self.outdate_move_results(spare)),
             Command::PutNode { node } => self.put_node(revision, node),
-            Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),
+            Command::RetireNode { node } => self.retire_node(revision, *node, false),
+            Command::RetireLostNode { node } => self.retire_node(revision, *node, true),
             Command::RaiseFormat { format } => self.raise_format(*format),
             Command::RecordIncarnation {
                 node,

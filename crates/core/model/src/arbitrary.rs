@@ -15,14 +15,12 @@ use crate::ids::{
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
 };
-use crate::redis::RedisState;
 use crate::request::RequestId;
 use crate::samples;
 use crate::spec::{ClusterSpec, HumanDuration, NodeSpec};
 use crate::state::failures::{FailedOwners, LostIncarnation};
 use crate::state::owner::Owner;
 use crate::state::provider_call::{ProviderCall, ProviderCallOutcome};
-use crate::state::shared_map::change_all;
 use crate::state::ticket_keys::{TicketKey, TicketSecret};
 use crate::state::{
     AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause,
@@ -225,6 +223,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         target_incarnation: who.2,
         by: who.3,
         detection: Duration::ZERO,
+        is_attempt: false,
         overrides: who.4,
         fence: how.0,
         token: how.1,
@@ -263,6 +262,7 @@ fn journal_command() -> BoxedStrategy<Command> {
                         target,
                         target_incarnation,
                         detection: Duration::ZERO,
+                        is_attempt: false,
                         overrides,
                     }
                 }
@@ -324,6 +324,7 @@ fn other_command() -> BoxedStrategy<Command> {
         spec().prop_map(|spec| Command::ApplySpec { spec }),
         node_spec().prop_map(|node| Command::PutNode { node }),
         node().prop_map(|node| Command::RetireNode { node }),
+        node().prop_map(|node| Command::RetireLostNode { node }),
         // The new format can become the entry's own format, which the decoder must support.
         (0..=Format::NEWEST.0).prop_map(|number| Command::RaiseFormat {
             format: Format(number)
@@ -657,13 +658,11 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
         (token(), btree_map(room(), pin(), 0..3)),
         vec_deque((request(), any::<u64>()), 0..3),
         (
-            // `additions`: fields that the first format lacks.
             of(running_drill()),
             vec_deque(drill_record(), 0..3),
             vec_deque(ticket_key(), 0..3),
             vec_deque(earlier_spec(), 0..3),
             redis::state(),
-            // `availability`: fields of `Format::AVAILABILITY`.
             (of(spec()), btree_map(node(), lost_incarnation(), 0..3)),
             certificates::withdrawn(),
         ),
@@ -675,13 +674,9 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
         let (drill, drills, ticket_keys, earlier_specs, redis, availability, withdrawn) = additions;
         let (pending_spec, lost_incarnations) = availability;
 
-        in_its_format(State {
+        State {
             revision: Revision(numbers[0]),
-            format: if numbers[4] % 4 == 0 {
-                Format::FIRST
-            } else {
-                Format::NEWEST
-            },
+            format: Format::NEWEST,
             generation: Generation(numbers[1]),
             wall: WallTime(numbers[2]),
             clock_corrections: numbers[6],
@@ -729,52 +724,6 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             redis,
             withdrawn_certificates: withdrawn,
             ..State::default()
-        })
+        }
     })
-}
-
-/// Removes the data that the state's format does not support. Covers only the fields that the
-/// strategy `state` fills.
-///
-/// The decoder rejects a snapshot with such data, so the state would not survive a round trip.
-fn in_its_format(mut state: State) -> State {
-    if state.format < Format::PROVIDER_CALLS {
-        change_all(&mut state.floating_ips, |ip| {
-            (ip.last_call, ip.call) = (ProviderCallId(0), None);
-        });
-    }
-
-    if state.format < Format::DRILLS {
-        state.drill = None;
-        state.drills.clear();
-    }
-    if state.format < Format::PLACES {
-        // Every pin stays, but loses the revision at which its room was placed.
-        change_all(&mut state.sessions.pins, |pin| pin.placed = None);
-    }
-    if state.format < Format::EDGE {
-        state.ticket_keys.clear();
-        state.earlier_specs.clear();
-    }
-    if state.format < Format::REDIS {
-        state.redis = RedisState::default();
-    }
-
-    if state.format < Format::AVAILABILITY {
-        state.pending_spec = None;
-        state.spec_settled = Revision(0);
-        state.lost_incarnations.clear();
-        change_all(&mut state.floating_ips, |ip| {
-            ip.failed_owners = FailedOwners::default();
-        });
-        state.withdrawn_certificates.clear();
-    }
-
-    if state.format < Format::FOUNDING {
-        state.clock_corrections = 0;
-    }
-    if state.format < Format::RECORDS {
-        state.retired_names.clear();
-    }
-    state
 }

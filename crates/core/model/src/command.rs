@@ -41,6 +41,11 @@ pub struct Proposal {
 /// Proposer name of the controller.
 const CONTROLLER: &str = "controller";
 
+/// Returns the proposer name of a node.
+pub fn node_as_author(name: impl std::fmt::Display) -> String {
+    format!("node {name}")
+}
+
 impl Proposal {
     pub fn by_controller(at: WallTime, command: Command) -> Self {
         Self {
@@ -53,25 +58,9 @@ impl Proposal {
         }
     }
 
-    /// Returns the oldest format that can hold the proposal.
-    pub fn required_format(&self) -> Format {
-        let has_digest = self.request.as_ref().is_some_and(|id| id.digest.is_some());
-        let of_metadata = if has_digest || !self.preconditions.is_empty() {
-            Format::API
-        } else {
-            Format::FIRST
-        };
-        self.command.required_format().max(of_metadata)
-    }
-
     /// Whether the controller proposed the command.
     pub fn is_by_controller(&self) -> bool {
         self.by == CONTROLLER
-    }
-
-    /// Whether a node proposed the command on its own initiative.
-    pub(crate) fn by_node(&self) -> bool {
-        crate::released_text::is_node_author(&self.by)
     }
 
     /// Whether the proposal carries the leader's clock. Session store proposals can come from any
@@ -96,6 +85,9 @@ pub enum Command {
     PutNode { node: NodeSpec },
     /// Removes a node permanently. Its id is never reused.
     RetireNode { node: NodeId },
+    /// Like `RetireNode`, after a forced recovery or a restore. The node is lost in any case, so the
+    /// remaining specification is not validated.
+    RetireLostNode { node: NodeId },
     /// Lets the cluster use a newer encoding.
     RaiseFormat {
         /// The encoding.
@@ -142,6 +134,8 @@ pub enum Command {
         /// Time from the start of the outage to the decision. See
         /// [`Operation::detection`](crate::Operation::detection).
         detection: Duration,
+        /// See [`Operation::is_attempt`](crate::Operation::is_attempt).
+        is_attempt: bool,
     },
     /// Records the start of a step.
     StartStep {
@@ -416,96 +410,31 @@ impl Command {
         }
     }
 
-    /// Returns the oldest format that can hold this command: the format that introduced the
-    /// command, or the newest value in the command. The arms for `BeginOperation` therefore run
-    /// from the newest format to the oldest.
-    ///
-    /// The state machine rejects the command while the cluster uses an older format. The first
-    /// specification is exempt, because the format can only be raised once the members are known.
-    /// `RaiseFormat` is exempt, because the cluster could otherwise never reach the new format.
+    /// Returns the format that a cluster must have reached for this command. It is
+    /// [`Format::FIRST`] for all that the previous release can read.
     pub fn required_format(&self) -> Format {
         match self {
-            Self::SendProviderCall { .. }
-            | Self::RecallProviderCall { .. }
-            | Self::EndProviderCall { .. } => Format::PROVIDER_CALLS,
-            Self::BeginDrill { .. } | Self::StopDrill { .. } | Self::EndDrill { .. } => {
-                Format::DRILLS
+            // A member with an older program must stop at this entry. If it went on, it might
+            // reject the command, and its state would diverge.
+            Self::RaiseFormat { format } => *format,
+            Self::MoveApplication { .. } => Format::NEWEST,
+            Self::ApplySpec { spec } | Self::TrySpec { spec, .. } if spec.needs_newest_format() => {
+                Format::NEWEST
             }
-            Self::RecordOutages { outages } if outages.iter().any(|it| it.route.is_some()) => {
-                Format::ROUTE_OUTAGES
-            }
-            Self::ConfirmTrial { .. }
-            | Self::ChooseWriter { .. }
-            | Self::ActivateWriter { .. }
-            | Self::CloseEntrance {
-                keeps_connections: true,
-                ..
-            } => Format::ROUTE_OUTAGES,
-            Self::RecordMoveResult { .. }
-            | Self::RequestRehearsal { .. }
-            | Self::BeginOperation {
-                reason: Reason::Rehearsal,
-                ..
-            } => Format::MOVE_RESULTS,
-            Self::MoveApplication { .. } => Format::ONE_SITE,
-            Self::RotateTicketKey { .. } => Format::EDGE,
-            Self::Redis(_) => Format::REDIS,
-            Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => {
-                Format::FOUNDING
-            }
-            Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
-            Self::BeginOperation {
-                reason: Reason::OperatorClose,
-                ..
-            }
-            | Self::RecordOutages { .. }
-            | Self::CloseEntrance { .. }
-            | Self::OpenEntrance { .. }
-            | Self::ForgetLongerLeases { .. }
-            | Self::EndTrial { .. } => Format::EXCLUSIONS,
-            Self::BeginOperation { detection, .. } if !detection.is_zero() => Format::RECORDS,
-            // Format 9 is `AVAILABILITY`. It added the reasons `Reconfigured` and `Unreachable`.
-            Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
-            Self::WithdrawCertificate { .. } => Format::AVAILABILITY,
-            Self::BeginOperation { overrides, .. }
-                if overrides.contains(&SafetyRule::ProviderReady) =>
-            {
-                Format::TWO_SITES
-            }
-            // From `EXCLUSIONS` on, the cluster may raise its format before every member has
-            // started. A late member with an older program would reject the command, and its state
-            // would diverge. An entry in the new format makes that member stop instead.
-            Self::RaiseFormat { format } if *format >= Format::EXCLUSIONS => *format,
-            Self::TrySpec {
-                spec,
-                needs_confirmation: true,
-                ..
-            } => spec.required_format().max(Format::ROUTE_OUTAGES),
-            Self::TrySpec { spec, .. } => spec.required_format().max(Format::EXCLUSIONS),
-            Self::ApplySpec { spec } => spec.required_format(),
-            Self::PutNode { node } => node.required_format(),
-            // No wildcard, so that a new command does not compile without its format.
-            Self::RetireNode { .. }
-            | Self::RaiseFormat { .. }
-            | Self::RecordIncarnation { .. }
-            | Self::SetVerdicts { .. }
-            | Self::SetDrain { .. }
-            | Self::BeginOperation { .. }
-            | Self::StartStep { .. }
-            | Self::FinishStep { .. }
-            | Self::CompleteFence { .. }
-            | Self::Assign { .. }
-            | Self::Retarget { .. }
-            | Self::CloseOperation { .. }
-            | Self::AbortOperation { .. }
-            | Self::Pause { .. }
-            | Self::Resume { .. }
-            | Self::ResetBreaker
-            | Self::RaiseGeneration { .. }
-            | Self::RecordAnnounced { .. }
-            | Self::PinRoom { .. }
-            | Self::TouchRooms { .. }
-            | Self::ExpireRooms { .. } => Format::FIRST,
+            _ => Format::FIRST,
         }
+    }
+
+    /// Whether a cluster may need this command to leave a format that this program only replays.
+    pub fn leads_to_raise(&self) -> bool {
+        let concerns_members = matches!(
+            self,
+            Self::RaiseFormat { .. }
+                | Self::RecordIncarnation { .. }
+                | Self::RaiseGeneration { .. }
+                | Self::RetireNode { .. }
+                | Self::RetireLostNode { .. }
+        );
+        concerns_members || *self == Self::noop()
     }
 }

@@ -20,6 +20,7 @@ mod provider_call;
 mod records;
 mod redis;
 mod request;
+mod sentences;
 mod spec;
 mod state;
 mod wire;
@@ -68,9 +69,9 @@ impl Kind {
     }
 }
 
-/// Encodes an entry of the log, in the oldest format that has its command.
-pub fn encode_proposal(proposal: &Proposal) -> Vec<u8> {
-    let message = wire::LogProposal {
+/// Encodes an entry of the log in the cluster's format, unless its command requires a newer one.
+pub fn encode_proposal(proposal: &Proposal, agreed: Format) -> Vec<u8> {
+    let mut message = wire::LogProposal {
         at_ms: proposal.at.0,
         by: proposal.by.clone(),
         request_id: proposal.request.as_ref().map(|id| id.as_str().to_owned()),
@@ -83,18 +84,30 @@ pub fn encode_proposal(proposal: &Proposal) -> Vec<u8> {
             .collect(),
         command: Some(command::write(&proposal.command)),
     };
-    with_header(Kind::Proposal, proposal.required_format(), &message)
+
+    let format = agreed.max(proposal.command.required_format());
+    if !format.stores_kinds()
+        && let Some(kind) = sentences::of_proposal(&mut message)
+    {
+        kind.write();
+    }
+    with_header(Kind::Proposal, format, &message)
 }
 
-/// Decodes an entry of the log.
+/// Decodes an entry of the log, without its format.
 pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
-    decode_proposal_as(bytes, Format::NEWEST)
+    decode_entry(bytes, Format::NEWEST).map(|(_, proposal)| proposal)
 }
 
-/// Decodes a log entry as a program would that supports formats up to `newest`. Tests pass an older
-/// format to stand in for an older program.
-pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, DecodeError> {
-    let (format, message): (_, wire::LogProposal) = without_header(Kind::Proposal, bytes, newest)?;
+/// Decodes an entry of the log for [`State::apply_entry`], as a program would that supports formats
+/// up to `newest`. Tests pass the previous format to stand in for the previous release.
+pub fn decode_entry(bytes: &[u8], newest: Format) -> Result<(Format, Proposal), DecodeError> {
+    let (format, mut message) = without_header(Kind::Proposal, bytes, newest)?;
+    if !format.stores_kinds()
+        && let Some(kind) = sentences::of_proposal(&mut message)
+    {
+        kind.read();
+    }
 
     // A digest tells apart two calls with the same id, so it is never written without one.
     if message.request_id.is_none() && !message.request_digest.is_empty() {
@@ -119,22 +132,18 @@ pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, Deco
             .map(request::read_precondition)
             .collect::<Result<_, _>>()?,
     };
-
-    // `encode_proposal` writes the required format into the header, so an older one there is
-    // invalid.
-    if proposal.required_format() > format {
-        return Err(DecodeError::invalid(
-            "command",
-            "it needs a newer format than the header names",
-        ));
-    }
-
-    Ok(proposal)
+    Ok((format, proposal))
 }
 
 /// Encodes a state, in the format that the cluster uses.
 pub fn encode_state(state: &State) -> Vec<u8> {
-    with_header(Kind::State, state.format, &state::write(state))
+    let mut message = state::write(state);
+    if !state.format.stores_kinds() {
+        for kind in sentences::of_snapshot(&mut message) {
+            kind.write();
+        }
+    }
+    with_header(Kind::State, state.format, &message)
 }
 
 pub fn decode_state(bytes: &[u8]) -> Result<State, DecodeError> {
@@ -143,7 +152,13 @@ pub fn decode_state(bytes: &[u8]) -> Result<State, DecodeError> {
 
 /// Decodes a state as a program would that supports formats up to `newest`.
 pub fn decode_state_as(bytes: &[u8], newest: Format) -> Result<State, DecodeError> {
-    let (format, message) = without_header(Kind::State, bytes, newest)?;
+    let (format, mut message) = without_header(Kind::State, bytes, newest)?;
+    if !format.stores_kinds() {
+        for kind in sentences::of_snapshot(&mut message) {
+            kind.read();
+        }
+    }
+
     let state = state::read(message, newest)?;
     if state.format == format {
         Ok(state)

@@ -14,7 +14,6 @@ pub mod ids;
 pub mod operation;
 pub mod principal;
 pub mod redis;
-pub mod released_text;
 pub mod rendezvous;
 mod request;
 pub mod schema;
@@ -27,7 +26,7 @@ pub use apply::Refusal;
 pub use apply::{ApplyResult, DrillBlock, Effect};
 pub use certificates::exclusions::{Credential, Exclusion, Exclusions};
 pub use certificates::{CertificateSerial, Withdrawal};
-pub use command::{Command, NewVerdict, Proposal};
+pub use command::{Command, NewVerdict, Proposal, node_as_author};
 pub use disabled_rules::DisabledRule;
 pub use drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 pub use event::Event;
@@ -43,7 +42,7 @@ pub use operation::{
 pub use principal::{Principal, Role};
 pub use redis::{
     RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState,
-    RedisSwitch,
+    RedisSwitch, RedisSwitchKind,
 };
 pub use request::move_request::{MoveKind, MoveRequest, MoveTarget};
 pub use request::{CallDigest, Precondition, RequestId, StateObject};

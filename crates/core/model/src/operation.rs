@@ -102,12 +102,6 @@ impl Reason {
     pub const fn leaves_living_owner(self) -> bool {
         matches!(self, Self::SiteUnhealthy | Self::Preference)
     }
-
-    /// Whether [`Format::AVAILABILITY`](crate::format::Format::AVAILABILITY) introduced this
-    /// reason.
-    pub(crate) const fn is_of_format_9(self) -> bool {
-        matches!(self, Self::Reconfigured | Self::Unreachable)
-    }
 }
 
 /// The steps of a move, in their order.
@@ -294,6 +288,8 @@ pub struct Operation {
     /// Time from the start of the outage to the decision. Zero if the owner served until then, or
     /// reported its own end.
     pub detection: Duration,
+    /// Whether only probes from outside showed the fault, so that the move may not help.
+    pub is_attempt: bool,
     /// How the old owner was fenced, once it was.
     pub fence: Option<Fence>,
     /// The target's token, once it has one.

@@ -84,12 +84,23 @@ pub struct RedisPrimary {
     pub permit: Duration,
 }
 
+/// The kind of a switch of the primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RedisSwitchKind {
+    Ordinary,
+    /// A replica replaces a primary that runs, but cannot serve.
+    Takeover,
+    /// An operator permits the loss of a silent server's data.
+    Discard,
+}
+
 /// A switch of the primary that is in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisSwitch {
     /// The node of the next primary. `None` selects the server with the most data, because the last
     /// primary is lost.
     pub to: Option<NodeId>,
+    pub kind: RedisSwitchKind,
     pub why: String,
     /// The requester.
     pub by: String,
@@ -107,6 +118,7 @@ pub struct RedisMove {
     pub from: Option<NodeId>,
     /// The new primary.
     pub to: NodeId,
+    pub kind: RedisSwitchKind,
     /// The reason for the change.
     pub why: String,
     /// The requester.
@@ -153,6 +165,7 @@ pub enum RedisCommand {
         from: Option<PrimaryToken>,
         /// The node of the next primary; `None` selects the server with the most data.
         to: Option<NodeId>,
+        kind: RedisSwitchKind,
         /// The reason for the switch.
         why: String,
     },

@@ -12,7 +12,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
     key: Arc<str>,
-    /// Digest of the call that used the key. Formats before [`Format::API`](crate::Format::API)
+    /// Digest of the call that used the key. Formats before 12
     /// have none.
     pub digest: Option<CallDigest>,
 }

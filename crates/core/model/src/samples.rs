@@ -6,6 +6,7 @@
 
 mod acme;
 mod first_start;
+pub(crate) mod kinds;
 mod move_results;
 mod one_site;
 mod requests;
@@ -192,7 +193,7 @@ trusted_proxies = ["10.9.0.0/24", "2001:db8::/32"]
 /// The sample specification with TLS to clients and upstreams, the PROXY protocol, and the settings
 /// for weights, retries, ejection and slow start.
 ///
-/// It is named after [`Format::EDGE`], which introduced these settings.
+/// It is named after format 6, which introduced these settings.
 pub(crate) fn spec_with_edge() -> ClusterSpec {
     let more = r#"
 [[certificate]]
@@ -386,6 +387,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 target: NodeId(3),
                 target_incarnation: Incarnation(33),
                 detection: Duration::ZERO,
+                is_attempt: false,
                 overrides: vec![
                     SafetyRule::TargetHealthy,
                     SafetyRule::TargetReachesStore,
@@ -406,6 +408,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 target: NodeId(3),
                 target_incarnation: Incarnation(33),
                 detection: Duration::ZERO,
+                is_attempt: false,
                 overrides: Vec::new(),
             },
         ),
@@ -420,6 +423,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 target: NodeId(3),
                 target_incarnation: Incarnation(33),
                 detection: Duration::ZERO,
+                is_attempt: false,
                 overrides: vec![SafetyRule::ProviderReady],
             },
         ),
@@ -657,6 +661,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
             Command::Redis(RedisCommand::Begin {
                 from: Some(token),
                 to: Some(NodeId(3)),
+                kind: crate::RedisSwitchKind::Ordinary,
                 why: "asked by anna".to_owned(),
             }),
         ),
@@ -690,9 +695,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         ),
         (
             "raise-format-17",
-            Command::RaiseFormat {
-                format: Format::EXCLUSIONS,
-            },
+            Command::RaiseFormat { format: Format(17) },
         ),
         (
             "correct-clock",
@@ -733,6 +736,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         .chain(commands_of_format_19())
         .chain(commands_of_format_20())
         .chain([command_with_meeting_server()])
+        .chain(kinds::commands())
         .map(proposal)
         .chain([("resume-if-unchanged", conditional_proposal())])
         .collect()

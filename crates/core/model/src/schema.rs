@@ -1,7 +1,6 @@
 //! JSON Schemas of the configuration values that are written as strings. All other schemas derive
 //! from the types and their comments.
 
-pub(crate) mod former_key;
 pub mod secrets;
 
 use crate::ids::{

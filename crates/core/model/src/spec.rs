@@ -78,7 +78,6 @@ pub use values::port_range::PortRange;
 pub use values::sizes::{LIST_ENTRIES_MAX, REGEXES_MAX, TEXT_BYTES_MAX};
 pub use values::status::{StatusPattern, StatusPatternError};
 
-use crate::format::Format;
 use crate::ids::{ClusterName, FloatingIpName, NodeId, NodeName, SiteName, UpstreamName};
 use crate::timing::{Profile, Timing};
 use schemars::JsonSchema;
@@ -88,8 +87,6 @@ use std::time::Duration;
 
 /// The newest version of the specification's format that this program reads.
 pub const SPEC_VERSION: u32 = 1;
-/// Maximum number of nodes before [`Format::SCALE`].
-pub(crate) const NODES_BEFORE_SCALE: usize = 100;
 
 /// The configuration that all nodes of a cluster share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -171,169 +168,9 @@ impl ClusterSpec {
         }
     }
 
-    /// Returns the oldest format that supports all settings in use.
-    ///
-    /// A change that needs a newer format than the cluster's is rejected, because an older program
-    /// would have to stop at that log entry.
-    ///
-    /// A format bundles unrelated changes and is named after only one of them, so its name need not
-    /// describe the settings that need it.
-    ///
-    /// Each format includes all earlier ones. The checks therefore run from the newest format to
-    /// the oldest, and the first match covers every other setting.
-    pub(crate) fn required_format(&self) -> Format {
-        if self.policy.one_site || self.media.server.is_some() {
-            Format::ONE_SITE
-        } else if self.is_of_format_19() {
-            Format::MOVE_RESULTS
-        } else if self.is_of_format_18() {
-            Format::ROUTE_OUTAGES
-        } else if self.is_of_format_17() {
-            Format::EXCLUSIONS
-        } else if !self.media.enabled {
-            Format::RECORDS
-        } else if self.is_of_format_15() {
-            Format::GATEWAY
-        } else if self
-            .floating_ips
-            .iter()
-            .any(FloatingIpSpec::is_of_format_14)
-        {
-            Format::FOUNDING
-        } else if self.nodes.len() > NODES_BEFORE_SCALE {
-            Format::SCALE
-        } else if self
-            .routes
-            .iter()
-            .filter_map(|route| route.respond.as_ref())
-            .any(|it| it.body.has_line_break())
-        {
-            Format::API
-        } else if self.is_of_format_11() {
-            Format::WEB
-        } else if self.is_of_format_10() {
-            Format::MEETINGS
-        } else if !self.redis.is_default() {
-            Format::REDIS
-        } else if self.is_of_format_7() {
-            Format::TWO_SITES
-        } else if self.is_of_format_6() {
-            Format::EDGE
-        } else if self.routes.iter().any(RouteSpec::is_of_format_5)
-            || !self.proxy.trusted_proxies.is_empty()
-        {
-            Format::ROUTES
-        } else if !self.drills.is_default() {
-            Format::DRILLS
-        } else {
-            Format::FIRST
-        }
-    }
-
-    fn is_of_format_19(&self) -> bool {
-        let web = self.routes.iter().map(|route| route.connect_timeout);
-        let tcp = self.tcp_routes.iter().map(|route| route.connect_timeout);
-        let mut connect_timeouts = web.chain(tcp);
-        let has_new_key =
-            |it: &UpstreamSpec| !it.media_nodes.is_empty() || it.health.contains.is_some();
-
-        let dns_service = self.acme.as_ref().and_then(|acme| acme.dns);
-        let is_new_ip = |ip: &FloatingIpSpec| {
-            ip.is_spare() || ip.is_name() || ip.address.is_none() || ip.provider.is_only_dns()
-        };
-        let is_new_node = |node: &NodeSpec| node.required_format() == Format::MOVE_RESULTS;
-
-        self.floating_ips.iter().any(is_new_ip)
-            || self.nodes.iter().any(is_new_node)
-            || dns_service.is_some_and(DnsProviderKind::is_of_format_19)
-            || self.upstreams.iter().any(has_new_key)
-            || connect_timeouts.any(|timeout| timeout.0.as_millis() > 60_000)
-    }
-
-    /// Whether it uses a setting of [`Format::ROUTE_OUTAGES`].
-    fn is_of_format_18(&self) -> bool {
-        let is_newer = |upstream: &UpstreamSpec| {
-            let is_at_witness = self.site(&upstream.site).is_some_and(|site| site.witness);
-            is_at_witness || upstream.health.has_timings()
-        };
-        self.upstreams.iter().any(is_newer)
-            || self.routes.iter().any(|route| route.all_sites)
-            || self
-                .tcp_routes
-                .iter()
-                .any(|route| route.all_sites || !route.client_ips.is_empty())
-    }
-
-    /// Whether it uses a setting of [`Format::EXCLUSIONS`].
-    fn is_of_format_17(&self) -> bool {
-        self.profile == Profile::Region
-            || self
-                .floating_ips
-                .iter()
-                .any(FloatingIpSpec::is_of_format_17)
-            || !self.tcp_routes.is_empty()
-            || self
-                .upstreams
-                .iter()
-                .any(|upstream| upstream.is_tcp() || upstream.health.protocol.is_some())
-    }
-
-    /// Whether it uses a setting of [`Format::GATEWAY`]. That includes an upstream that shares
-    /// another's address, which `address_holders` omits.
-    fn is_of_format_15(&self) -> bool {
-        self.routes
-            .iter()
-            .any(|route| route.basic_auth.is_some() || !route.error_pages.is_empty())
-            || self.upstreams.iter().any(UpstreamSpec::is_of_format_15)
-            || upstream::address_holders(&self.upstreams).count() < self.upstreams.len()
-    }
-
-    /// Whether it uses a setting of [`Format::WEB`].
-    fn is_of_format_11(&self) -> bool {
-        self.acme.is_some()
-            || self.upstreams.iter().any(|upstream| upstream.dynamic)
-            || self.routes.iter().any(RouteSpec::is_of_format_11)
-    }
-
-    /// Whether it uses a setting of [`Format::MEETINGS`].
-    fn is_of_format_10(&self) -> bool {
-        self.health.is_of_format_10()
-            || self
-                .upstreams
-                .iter()
-                .any(|upstream| !upstream.health.is_empty())
-            || self
-                .routes
-                .iter()
-                .any(|route| route.sticky.is_some() || route.room_path.is_some())
-    }
-
-    /// Whether it uses a setting of [`Format::TWO_SITES`].
-    fn is_of_format_7(&self) -> bool {
-        !self.media.is_default()
-            || self
-                .nodes
-                .iter()
-                .any(|node| node.required_format() == Format::TWO_SITES)
-            || self.floating_ips.iter().any(FloatingIpSpec::is_of_format_7)
-            || self
-                .upstreams
-                .iter()
-                .any(|upstream| upstream.media_ports.is_some())
-            || self.sites.iter().any(|site| site.announced_name.is_some())
-    }
-
-    /// Whether it uses a setting of [`Format::EDGE`].
-    fn is_of_format_6(&self) -> bool {
-        !self.certificates.is_empty()
-            || !self.proxy.proxy_protocol_from.is_empty()
-            || self.speaks_tls()
-            || self
-                .upstreams
-                .iter()
-                .any(|upstream| upstream.required_format() == Format::EDGE)
-            || self.health.is_of_format_6()
-            || self.proxy.retry_percent != ProxySpec::default().retry_percent
+    /// Whether it uses a setting that the previous release cannot read.
+    pub(crate) const fn needs_newest_format(&self) -> bool {
+        self.policy.one_site || self.media.server.is_some()
     }
 
     /// Whether any node serves clients over TLS.

@@ -16,6 +16,7 @@ pub(crate) mod upstream_index;
 pub mod writer;
 
 use crate::acme::AcmeState;
+use crate::apply::old_rules::counted_bytes;
 use crate::certificates::{CertificateSerial, Withdrawal};
 use crate::disabled_rules::DisabledRule;
 use crate::drill::{DrillRecord, RunningDrill};
@@ -27,9 +28,7 @@ use crate::ids::{
 use crate::operation::{Operation, Outcome, Reason};
 use crate::redis::RedisState;
 use crate::request::{RequestId, StateObject};
-use crate::spec::{
-    AnnounceMode, ClusterSpec, FloatingIpSpec, ResolvedAddresses, UpstreamSpec, to_json,
-};
+use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, ResolvedAddresses, UpstreamSpec};
 use crate::state::outage::OutageLog;
 use crate::state::trial::Trial;
 use crate::time::WallTime;
@@ -198,7 +197,7 @@ impl EarlierSpec {
             revision,
             until,
             replaced_by,
-            json_bytes: to_json(&*spec).len(),
+            json_bytes: counted_bytes(&spec),
             spec,
         }
     }

@@ -109,6 +109,8 @@ pub struct ReportRequest {
     /// The time until which the host asks the leader to keep the format, in milliseconds since 1970.
     #[prost(uint64, optional, tag = "59")]
     pub format_held_until_ms: ::core::option::Option<u64>,
+    #[prost(enumeration = "ReportedCertificateFault", tag = "60")]
+    pub certificate_fault: i32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedLink {
@@ -521,7 +523,7 @@ pub struct RenewResponse {
     pub lease_nanos: ::core::option::Option<u64>,
     #[prost(enumeration = "RenewRefusal", tag = "3")]
     pub refusal: i32,
-    /// A response for each entry of `more`. An older node ignores those entries, and sends none.
+    /// A response for each entry of `more`.
     #[prost(message, repeated, tag = "4")]
     pub more: ::prost::alloc::vec::Vec<RenewResponse>,
 }
@@ -559,7 +561,7 @@ pub struct ReleaseResponse {
     /// The address's token in the state. If it is newer than the released one, no further action is needed.
     #[prost(message, optional, tag = "2")]
     pub current: ::core::option::Option<Token>,
-    /// A response for each entry of `more`. An older node ignores those entries, and sends none.
+    /// A response for each entry of `more`.
     #[prost(message, repeated, tag = "3")]
     pub more: ::prost::alloc::vec::Vec<ReleaseResponse>,
 }
@@ -990,7 +992,7 @@ pub struct RelayFrame {
     /// From an owner during a handover, oldest first.
     #[prost(message, repeated, tag = "5")]
     pub ice_checks: ::prost::alloc::vec::Vec<RelayIceCheck>,
-    /// The bytes of all packets that the sender has received on this connection. Versions before 0.17.0 omit it.
+    /// The bytes of all packets that the sender has received on this connection.
     #[prost(uint64, optional, tag = "6")]
     pub received_bytes: ::core::option::Option<u64>,
     /// When the sender has found out: whether packets pass the keeper's host, and that of the other node.
@@ -1033,6 +1035,38 @@ pub struct RelayStatus {
     /// Whether a new process replaces this one.
     #[prost(bool, tag = "3")]
     pub retiring: bool,
+}
+/// Why a node can serve no client at a TLS port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ReportedCertificateFault {
+    /// It can.
+    Unspecified = 0,
+    Expired = 1,
+    /// A certificate is missing, unreadable, or not valid yet.
+    Unusable = 2,
+}
+impl ReportedCertificateFault {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REPORTED_CERTIFICATE_FAULT_UNSPECIFIED",
+            Self::Expired => "REPORTED_CERTIFICATE_FAULT_EXPIRED",
+            Self::Unusable => "REPORTED_CERTIFICATE_FAULT_UNUSABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REPORTED_CERTIFICATE_FAULT_UNSPECIFIED" => Some(Self::Unspecified),
+            "REPORTED_CERTIFICATE_FAULT_EXPIRED" => Some(Self::Expired),
+            "REPORTED_CERTIFICATE_FAULT_UNUSABLE" => Some(Self::Unusable),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

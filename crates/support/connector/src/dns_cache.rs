@@ -8,10 +8,11 @@
 #[cfg(test)]
 mod tests;
 
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -37,10 +38,8 @@ const THREADS_MAX: usize = 16;
 /// Number of hosts from which the cache drops those that have been unused for [`KEPT`].
 const HOSTS_KEPT: usize = 1_024;
 
-static CACHE: LazyLock<Arc<DnsCache>> = LazyLock::new(|| {
-    let resolver = |host: &str| Ok((host, 0).to_socket_addrs()?.collect());
-    DnsCache::new(Box::new(resolver), Box::new(Instant::now))
-});
+static CACHE: LazyLock<Arc<DnsCache>> =
+    LazyLock::new(|| DnsCache::new(Box::new(ask_system), Box::new(Instant::now)));
 
 /// Returns the addresses of an external service at `host:port`, in the order in which to try them.
 /// Only a name without known addresses can take the whole `timeout`.
@@ -343,13 +342,23 @@ async fn result_of(mut pending: PendingLookup) -> LookupResult {
     result.unwrap_or_else(|| Err("the lookup was abandoned".to_owned()))
 }
 
-/// Whether the resolver gave no information about the name. The standard library passes on
-/// `EAI_AGAIN` only as the text of glibc or musl.
+/// Asks the system's resolver. The standard library cannot tell `EAI_AGAIN` from an unknown name, so
+/// this reports it as `TimedOut`.
+fn ask_system(host: &str) -> io::Result<Vec<SocketAddr>> {
+    let hints = AddrInfoHints {
+        socktype: SockType::Stream.into(),
+        ..AddrInfoHints::default()
+    };
+    let found = getaddrinfo(Some(host), None, Some(hints)).map_err(|error| match error.kind() {
+        LookupErrorKind::Again => io::Error::new(io::ErrorKind::TimedOut, error),
+        _ => error.into(),
+    })?;
+    found.map(|entry| Ok(entry?.sockaddr)).collect()
+}
+
+/// Whether the resolver gave no information about the name.
 fn is_temporary(error: &io::Error) -> bool {
-    let text = error.to_string();
-    error.raw_os_error().is_some()
-        || text.contains("Temporary failure")
-        || text.contains("Try again")
+    error.raw_os_error().is_some() || error.kind() == io::ErrorKind::TimedOut
 }
 
 fn host_and_port(name: &str) -> Result<(&str, u16), String> {

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use twinsite_model::State;
 use twinsite_model::acme::{AcmeCommand, HostNames, IssuedCertificate, KeyId, stored_error};
 use twinsite_model::spec::{AcmeSpec, AuthoritySpec};
-use twinsite_model::{Format, State};
 
 /// Interval between checks of the schedule.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -201,9 +201,7 @@ async fn record_authority_error(
     error: Option<String>,
 ) -> Result<(), CommitRefusal> {
     let state = cluster.state();
-    if state.format >= Format::FOUNDING
-        && state.acme.authority_errors.get(authority) != error.as_ref()
-    {
+    if state.acme.authority_errors.get(authority) != error.as_ref() {
         let issuer = cluster.me();
         let authority = authority.to_owned();
         cluster

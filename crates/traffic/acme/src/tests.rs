@@ -12,8 +12,8 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use twinsite_model::Command;
 use twinsite_model::acme::{AcmeCommand, HostNames, ManagedCertificate};
-use twinsite_model::{Command, Format};
 
 const HOST: &str = "meet.example.org";
 const SPEC: &str = r#"
@@ -40,14 +40,14 @@ struct IssuerTest {
 }
 
 impl IssuerTest {
-    async fn start(keys: &str, format: Format) -> Self {
+    async fn start(keys: &str) -> Self {
         let authority = MockAuthority::start().await;
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("ca.pem"), &authority.pem).unwrap();
         let text = format!("{SPEC}{keys}").replace("ORIGIN", &authority.origin);
         let text = text.replace("FOLDER", folder.path().to_str().unwrap());
         let spec = twinsite_model::spec::from_toml(&text).unwrap();
-        let cluster = Arc::new(MemoryCluster::new(spec.clone(), format));
+        let cluster = Arc::new(MemoryCluster::new(spec.clone()));
         let issuer = CertificateIssuer::new(
             cluster.clone(),
             spec.acme.clone().unwrap(),
@@ -113,7 +113,7 @@ async fn an_unauthorized_order_discards_only_a_closed_account() {
             2,
         ),
     ] {
-        let mut test = IssuerTest::start("", Format::NEWEST).await;
+        let mut test = IssuerTest::start("").await;
         let rejection = problem(403, "unauthorized", "this profile is not permitted");
         test.authority.state().overrides = vec![
             ("/first/new-order", rejection),
@@ -130,7 +130,7 @@ async fn an_unauthorized_order_discards_only_a_closed_account() {
 
 #[tokio::test]
 async fn a_withdrawal_replaces_the_account_key_and_a_failure_keeps_the_account() {
-    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    let mut test = IssuerTest::start("").await;
     let account = |test: &IssuerTest| {
         test.cluster
             .state()
@@ -172,7 +172,7 @@ async fn a_withdrawal_replaces_the_account_key_and_a_failure_keeps_the_account()
 
 #[tokio::test]
 async fn an_unconfirmed_key_change_replaces_the_account_only_if_it_happened() {
-    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    let mut test = IssuerTest::start("").await;
     test.authority.state().overrides = vec![
         (
             "/first/new-order",
@@ -205,7 +205,7 @@ async fn an_unconfirmed_key_change_replaces_the_account_only_if_it_happened() {
 
 #[tokio::test]
 async fn a_lost_account_is_replaced_before_the_first_failure() {
-    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    let mut test = IssuerTest::start("").await;
     let acme = test
         .cluster
         .state()
@@ -233,7 +233,7 @@ async fn a_lost_account_is_replaced_before_the_first_failure() {
 
 #[tokio::test]
 async fn the_fallback_gets_its_account_before_it_is_needed() {
-    let mut test = IssuerTest::start(FALLBACK, Format::NEWEST).await;
+    let mut test = IssuerTest::start(FALLBACK).await;
     // With a valid certificate, no order contacts an authority.
     let certificate = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
     let key = crate::PrivateKey::from_pem(certificate.signing_key.serialize_pem()).unwrap();
@@ -276,20 +276,18 @@ async fn the_fallback_gets_its_account_before_it_is_needed() {
 }
 
 #[tokio::test]
-async fn an_unusable_fallback_blocks_no_order_in_any_format() {
-    for format in [Format::WEB, Format::NEWEST] {
-        let mut test = IssuerTest::start(FALLBACK, format).await;
-        test.authority.state().overrides =
-            vec![("/first/new-order", problem(403, "caa", "CAA forbids it"))];
-        assert!(test.fail(1).await.contains("CAA records"));
-        assert_eq!(test.authority_error().is_empty(), format == Format::WEB);
-    }
+async fn an_unusable_fallback_blocks_no_order() {
+    let mut test = IssuerTest::start(FALLBACK).await;
+    test.authority.state().overrides =
+        vec![("/first/new-order", problem(403, "caa", "CAA forbids it"))];
+    assert!(test.fail(1).await.contains("CAA records"));
+    assert!(!test.authority_error().is_empty());
 }
 
 #[tokio::test]
 #[ignore = "takes 8 s"]
 async fn a_slow_validation_is_no_rate_limit_and_renew_replaces_its_order() {
-    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    let mut test = IssuerTest::start("").await;
     assert!(test.fail(2).await.contains("is still working on the order"));
     assert!(test.record().rate_limits.is_empty());
     assert_eq!(test.authority.state().count("/first/new-order"), 1);
@@ -313,7 +311,7 @@ async fn a_slow_validation_is_no_rate_limit_and_renew_replaces_its_order() {
 
 #[tokio::test]
 async fn renew_interrupts_the_polling_of_an_earlier_attempt() {
-    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    let mut test = IssuerTest::start("").await;
     test.fail(1).await;
     test.run_until(|test| test.record().failure.unwrap().retry_at <= test.cluster.now())
         .await;
@@ -332,7 +330,7 @@ async fn renew_interrupts_the_polling_of_an_earlier_attempt() {
 
 #[tokio::test]
 async fn the_error_of_a_retried_challenge_is_shown_and_ends_the_order() {
-    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    let mut test = IssuerTest::start("").await;
     test.authority.state().challenge_error =
         Some(problem(400, "connection", "Timeout during connect").1);
     assert!(

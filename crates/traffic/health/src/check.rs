@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_connector::{ConnectTarget, Connector, LocalShortage, Purpose};
-use twinsite_model::released_text;
 use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeSettings, UpstreamProtocol};
 
 /// A Socket.IO handshake without a room: the server answers and forgets it.
@@ -90,7 +89,7 @@ impl fmt::Display for Failure {
         let kind = match self.kind {
             FailureKind::Gone | FailureKind::Unconnected => "gone",
             FailureKind::Late => "late",
-            FailureKind::Sick => released_text::NEGATIVE_RESPONSE,
+            FailureKind::Sick => "sick",
             FailureKind::Unsent(_) => "not sent",
         };
         write!(f, "{kind}, {}", self.detail)

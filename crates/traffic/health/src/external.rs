@@ -2,8 +2,10 @@
 
 use crate::exchange::get;
 use http::HeaderValue;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
+use twinsite_connector::ConnectError;
 use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_model::{Incarnation, NodeId, Token};
 
@@ -40,18 +42,31 @@ pub async fn probe_identity(
     parse_identity(&answer.body).ok_or_else(|| "another program answers".to_owned())
 }
 
-/// Checks that a port accepts a connection. The error is one line.
+/// The result of a single probe that has failed.
+#[derive(Debug)]
+pub struct FailedProbe {
+    pub error: String,
+    /// Whether the other end has refused the probe itself, so that the path to it is open.
+    pub has_responded: bool,
+}
+
+/// Opens a TCP connection, and closes it again.
 pub async fn probe_port(
     connector: &Connector,
     address: SocketAddr,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<(), FailedProbe> {
     let target = ConnectTarget::cleartext(address.to_string());
-    connector
-        .connect(&target, Purpose::Requests, timeout)
-        .await
-        .map(drop)
-        .map_err(|error| error.to_string())
+    let Err(error) = connector.connect(&target, Purpose::Requests, timeout).await else {
+        return Ok(());
+    };
+
+    let is_reset =
+        matches!(&error, ConnectError::Refused(it) if it.kind() == ErrorKind::ConnectionRefused);
+    Err(FailedProbe {
+        error: error.to_string(),
+        has_responded: is_reset,
+    })
 }
 
 fn parse_identity(body: &[u8]) -> Option<IdentityPage> {

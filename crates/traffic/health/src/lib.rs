@@ -11,7 +11,7 @@ mod rise_fall;
 mod upstream;
 
 pub use announced::{AnnouncedPage, AnnouncementPoller};
-pub use external::{IdentityPage, probe_identity, probe_port};
+pub use external::{FailedProbe, IdentityPage, probe_identity, probe_port};
 pub use media::{
     MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media,
     stale_announcement_age,

@@ -1,6 +1,7 @@
 //! Probes of the meeting instances.
 
 use crate::check::{Checker, Failure, FailureKind};
+use crate::external::FailedProbe;
 use crate::rise_fall::RiseFallCounter;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -275,7 +276,7 @@ impl UpstreamProbes {
         health: &HealthSpec,
         target: UpstreamTarget,
         timeout: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), FailedProbe> {
         let health = health.with_timings(&target.overrides);
         let is_impatient = timeout < health.timeout.0;
         let health = HealthSpec {
@@ -295,7 +296,10 @@ impl UpstreamProbes {
                 if failure.shortage().is_none()
                     && !(is_impatient && failure.kind == FailureKind::Late) =>
             {
-                Err(failure.to_string())
+                Err(FailedProbe {
+                    error: failure.to_string(),
+                    has_responded: failure.kind == FailureKind::Sick,
+                })
             }
             _ => Ok(()),
         }

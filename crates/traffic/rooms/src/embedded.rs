@@ -5,9 +5,8 @@
 //!
 //! A pin's version is the revision that placed the room. A placement decided locally while the
 //! leader was slow therefore outranks the one that it replaced. It is written when the leader
-//! responds again. A placement committed since then outranks both. Pins from before
-//! [`twinsite_model::Format::PLACES`] have no placement revision and use the revision in which they
-//! are read.
+//! responds again. A placement committed since then outranks both. Pins from
+//! an old log may have no placement revision, and then use the revision in which they are read.
 //!
 //! Connection counts are not written, because nodes gossip them. Drains are not written, because
 //! the state already holds them.

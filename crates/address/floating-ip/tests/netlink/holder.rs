@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use twinsite_floating_ip::{
-    AddressProvider, ConnectionAcceptor, ConnectionTuple, Layer, Lease, Netlink, TableSharing,
-    boot_now, install_rules,
+    AddressProvider, ConnectionAcceptor, ConnectionTuple, Layer, Lease, Netlink, boot_now,
+    install_rules,
 };
 use twinsite_model::Token;
 
@@ -240,13 +240,7 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
     if SHARED.contains(&address) {
         for number in 0..10 {
             let other = format!("other-{number}").parse().unwrap();
-            install_rules(
-                &other,
-                [192, 0, 2, number].into(),
-                &eth0(),
-                TableSharing::Allowed,
-            )
-            .unwrap();
+            install_rules(&other, [192, 0, 2, number].into(), &eth0()).unwrap();
         }
     }
 

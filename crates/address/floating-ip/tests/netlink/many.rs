@@ -11,7 +11,6 @@ use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
-use twinsite_floating_ip::TableSharing::{Allowed, Forbidden};
 use twinsite_floating_ip::{AddressProvider, ConnectionAcceptor, Netlink, boot_now, install_rules};
 use twinsite_model::{FloatingIpName, Token};
 
@@ -123,7 +122,7 @@ fn one_address_of_many_ends_alone_and_all_survive_a_flush() {
     let hosts = hosts_or_return!("one_address_of_many_ends_alone_and_all_survive_a_flush");
     let owner = Owner::new(&hosts, 30);
     hosts.inside("a", || {
-        (0..30).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap());
+        (0..30).for_each(|n| install_rules(&name(n), address(n), &eth0()).unwrap());
     });
     assert_eq!(
         hosts.at("a", "nft list tables inet").lines().count(),
@@ -180,7 +179,7 @@ fn rules_are_not_installed_for_an_address_of_the_host() {
     let hosts = hosts_or_return!("rules_are_not_installed_for_an_address_of_the_host");
     hosts.at("a", &format!("ip address add {}/24 dev eth0", address(1)));
     hosts.inside("a", || {
-        install_rules(&name(1), address(1), &eth0(), Allowed).unwrap();
+        install_rules(&name(1), address(1), &eth0()).unwrap();
     });
     assert_eq!(hosts.at("a", "nft list tables").trim(), "");
 }
@@ -222,7 +221,7 @@ fn the_tables_of_a_former_name_are_deleted() {
     }
 
     hosts.inside("a", || {
-        install_rules(&name(9), address(0), &eth0(), Allowed).unwrap();
+        install_rules(&name(9), address(0), &eth0()).unwrap();
     });
     let owner = Owner::new(&hosts, 1);
     owner.hold(0, 1);
@@ -242,14 +241,14 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
     let hosts = hosts_or_return!("damage_to_a_shared_table_is_repaired_for_all_its_addresses");
     let owner = Owner::new(&hosts, 27);
     hosts.inside("a", || {
-        (0..10).for_each(|n| install_rules(&name(n), address(n), &eth0(), Allowed).unwrap());
+        (0..10).for_each(|n| install_rules(&name(n), address(n), &eth0()).unwrap());
     });
 
     // The first ten only use up the places for own tables. Their rules would make `nft` slow.
     hosts.at("a", "nft flush ruleset");
     for n in [10, 26] {
         hosts.inside("a", move || {
-            install_rules(&name(n), address(n), &eth0(), Allowed).unwrap();
+            install_rules(&name(n), address(n), &eth0()).unwrap();
         });
     }
 
@@ -312,32 +311,6 @@ fn damage_to_a_shared_table_is_repaired_for_all_its_addresses() {
             );
         }
     }
-}
-
-#[test]
-fn tables_are_shared_only_after_that_is_allowed() {
-    let hosts = hosts_or_return!("tables_are_shared_only_after_that_is_allowed");
-    let install = |sharing| {
-        hosts.inside("a", move || {
-            (0..12).for_each(|n| install_rules(&name(n), address(n), &eth0(), sharing).unwrap());
-        });
-    };
-
-    let count = |prefix| {
-        hosts
-            .tables("a")
-            .iter()
-            .filter(|table| table.starts_with(prefix))
-            .count()
-    };
-    let owner = Owner::new(&hosts, 13);
-    install(Forbidden);
-    owner.hold(10, 1);
-    assert_eq!((count("inet twinsite-"), count("inet twinsite_")), (11, 0));
-
-    install(Allowed);
-    owner.hold(12, 1);
-    assert_eq!((count("inet twinsite-"), count("inet twinsite_")), (11, 2));
 }
 
 /// The order of the addresses differs between two starts of a node.

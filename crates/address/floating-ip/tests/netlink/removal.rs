@@ -11,8 +11,7 @@ use std::net::IpAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use twinsite_floating_ip::{
-    ClientPath, ReplyRoute, TableSharing, install_rules, installed_rules, remove_rules,
-    route_replies,
+    ClientPath, ReplyRoute, install_rules, installed_rules, remove_rules, route_replies,
 };
 use twinsite_model::FloatingIpName;
 
@@ -69,7 +68,7 @@ fn a_removal_keeps_the_rules_of_other_addresses() {
     };
     let install = |n| {
         hosts.inside("a", move || {
-            install_rules(&ip(n).0, ip(n).1, &eth0(), TableSharing::Allowed).unwrap();
+            install_rules(&ip(n).0, ip(n).1, &eth0()).unwrap();
         });
     };
     let remove =
@@ -102,7 +101,7 @@ fn the_removal_of_the_package_leaves_only_the_users_firewall() {
         let name = format!("ip-{number}").parse().unwrap();
         let address = IpAddr::from([10, 77, 1, number]);
         hosts.inside("a", move || {
-            install_rules(&name, address, &eth0(), TableSharing::Allowed).unwrap();
+            install_rules(&name, address, &eth0()).unwrap();
         });
     }
 

@@ -23,12 +23,6 @@ impl Client {
             answer.map(tonic::Response::into_inner)
         };
         let next = self.call_with_retries(ask).await?.next_id;
-        if next == 0 {
-            return Err(ApiError::new(
-                ErrorReason::Unavailable,
-                "the responding node runs an older version",
-            ));
-        }
         Ok(NodeId(next))
     }
 

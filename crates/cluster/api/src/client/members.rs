@@ -14,7 +14,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::Code;
 use twinsite_model::{Credential, Exclusions};
 
 /// Maximum number of nodes that a survey asks.
@@ -176,12 +175,8 @@ async fn survey(nodes: &[Node], options: &ClientOptions) -> Option<SocketAddr> {
 
 async fn ask(node: &Node) -> Option<Response> {
     let mut client = service!(MembershipServiceClient, node.channel.clone());
-    let exclusions = match client.list_exclusions(v1::ListExclusionsRequest {}).await {
-        Ok(response) => response.into_inner().into(),
-        // an older version
-        Err(status) if status.code() == Code::Unimplemented => Exclusions::default(),
-        Err(_) => return None,
-    };
+    let response = client.list_exclusions(v1::ListExclusionsRequest {}).await;
+    let exclusions = response.ok()?.into_inner().into();
     Some((node.credential()?, exclusions))
 }
 

@@ -6,7 +6,7 @@ use crate::v1;
 use crate::v1::outage::Route;
 use twinsite_controller::wording::{ProblemText, QuorumLossText};
 use twinsite_controller::{Alarm, Repair, Severity, Summary};
-use twinsite_model::{Format, Outage, Revision, RouteId, State, Trial, TrialOutcome, WallTime};
+use twinsite_model::{Outage, Revision, RouteId, State, Trial, TrialOutcome, WallTime};
 
 pub fn outage_to_pb(outage: &Outage) -> v1::Outage {
     v1::Outage {
@@ -53,13 +53,8 @@ pub(super) fn outage(wire: v1::Outage) -> Result<Outage, UnknownWireValue> {
     })
 }
 
-/// Returns the availability of each floating IP, in the order of the specification. An older format
-/// has no record of outages.
+/// Returns the availability of each floating IP, in the order of the specification.
 pub fn availability_to_pb(state: &State, now: WallTime) -> Vec<v1::Availability> {
-    if state.format < Format::EXCLUSIONS {
-        return Vec::new();
-    }
-
     let ips = state.spec.iter().flat_map(|spec| spec.service_ips());
 
     let of_address = ips.map(|ip| {
@@ -154,6 +149,7 @@ pub fn problems_to_pb(state: &State, summary: &Summary, raised: &[Alarm]) -> Vec
             repair: repair.into(),
             spec_revision,
             awaits_start: problem.awaits_start(),
+            node_reasons: problem.node_reasons.clone(),
             unserved: problem.unserved.iter().map(ToString::to_string).collect(),
             ..problem_to_pb(summary.problem_text(state, problem), problem.is_critical)
         }

@@ -4,7 +4,7 @@ use super::context::Context;
 use crate::caller::ForwardedCaller;
 use crate::error::{ApiError, ErrorReason, LeaderHint};
 use tonic::{Request, Status};
-use twinsite_model::released_text::node_as_author;
+use twinsite_model::node_as_author;
 use twinsite_model::{Principal, Role};
 
 /// An authorised caller.

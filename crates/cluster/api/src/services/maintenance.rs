@@ -218,7 +218,7 @@ impl MaintenanceService for Service {
         ))
     }
 
-    // This is a call of its own, because an older node would ignore a new field of `ApplySpec`.
+    // This is a call of its own, as the API has published it.
     async fn try_spec(
         &self,
         request: Request<v1::TrySpecRequest>,

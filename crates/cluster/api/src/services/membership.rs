@@ -30,7 +30,6 @@ impl MembershipService for Service {
         // Only the leader knows every column. Without a leader, the node answers from its own view.
         if let Err(error) = self.0.backend.require_leader()
             && error.leader.is_some()
-            && self.0.backend.forwarding().is_some()
         {
             return Err(error.into());
         }

@@ -5,7 +5,6 @@
 
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,18 +65,9 @@ async fn send(peers: &impl PeerRpc, leader: NodeId, requests: Vec<Request>, time
         Err(error) => return tracing::debug!(%error, "lease renewals failed"),
     };
 
-    let mut requests = requests.into_iter();
-    for (answer, (_, reply)) in answers.into_iter().zip(&mut requests) {
+    for (answer, (_, reply)) in answers.into_iter().zip(requests) {
         let _gone = reply.send(answer);
     }
-
-    // An older leader needs one call for each of the others.
-    let send_alone = async |(renewal, reply): Request| {
-        if let Ok(answer) = peers.renew(leader, renewal, timeout).await {
-            let _gone = reply.send(answer);
-        }
-    };
-    join_all(requests.map(send_alone)).await;
 }
 
 #[cfg(test)]
@@ -85,13 +75,13 @@ mod tests {
     use super::*;
     use crate::peer::peers::{ReleaseAck, ReportAck};
     use crate::single_node::NoPeersError;
+    use futures_util::future::join_all;
     use tokio::time::{Instant, sleep};
     use twinsite_consensus::{LogIndex, TokioRuntime};
     use twinsite_controller::{NodeReport, Release};
     use twinsite_model::{FloatingIpName, Incarnation, Token};
 
     const CURRENT: NodeId = NodeId(1);
-    const OLDER: NodeId = NodeId(2);
     const SILENT: NodeId = NodeId(3);
     const ROUND_TRIP: Duration = Duration::from_millis(300);
     const LEASE: Duration = Duration::from_secs(3);
@@ -104,7 +94,7 @@ mod tests {
         type Error = NoPeersError;
 
         fn others(&self) -> Vec<NodeId> {
-            vec![CURRENT, OLDER, SILENT]
+            vec![CURRENT, SILENT]
         }
 
         fn all_nodes(&self) -> Vec<NodeId> {
@@ -146,12 +136,10 @@ mod tests {
             }
 
             sleep(ROUND_TRIP).await;
-            let read = if to == OLDER {
-                &renewals[..1]
-            } else {
-                renewals
-            };
-            Ok(read.iter().map(|renewal| granted(renewal.seq)).collect())
+            Ok(renewals
+                .iter()
+                .map(|renewal| granted(renewal.seq))
+                .collect())
         }
 
         async fn read_index(&self, _: NodeId, _: Duration) -> Result<LogIndex, NoPeersError> {
@@ -198,13 +186,6 @@ mod tests {
         let peers = Leaders::default();
         assert_eq!(round_trips(&peers, &[CURRENT; 100]).await, [Some(1); 100]);
         assert_eq!(*peers.0.lock(), [100]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_older_leader_grants_all_renewals_after_one_more_round_trip() {
-        let waited = round_trips(&Leaders::default(), &[OLDER; 100]).await;
-        assert_eq!(waited[0], Some(1));
-        assert_eq!(waited[1..], [Some(2); 99]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{
     Consensus, ProposeError, RaftStatus, ReadError, StateSubscription, SubscriptionEnd, WaitError,
 };
-use twinsite_model::released_text::node_as_author;
+use twinsite_model::node_as_author;
 use twinsite_model::{ClusterSpec, Command, Event, NodeId, NodeName, Proposal, Refusal};
 
 /// Interval between comparisons of the membership with the specification.
@@ -101,6 +101,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         self.raft.wait_applied(index, COMPARE_INTERVAL).await?;
         let state = self.raft.state();
         if state.spec.is_none() {
+            let format = self.raft.format_max();
+            self.propose(Command::RaiseFormat { format }).await?;
             self.propose(Command::ApplySpec {
                 spec: Arc::new(self.bootstrap_input.spec.clone()),
             })

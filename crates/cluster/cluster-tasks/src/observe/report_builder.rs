@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use twinsite_controller::report::CertificateFault;
 use twinsite_controller::report::REPORT_ROOMS_MAX;
 use twinsite_controller::{
     AnnouncedView, CertificateView, FloatingIpView, LoadView, MediaView, NodeReport, PathQuality,
@@ -32,8 +33,6 @@ pub trait HostObservations: Send + 'static {
     /// Returns the vote on an upstream, as of the last [`Self::take_changed_votes`].
     fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView>;
     fn facts(&self, state: &State) -> HostFacts;
-    /// Returns why the TLS ports have no certificate.
-    fn missing_certificate(&self) -> Option<String>;
     fn clients(&self, ip: &FloatingIpSpec) -> ClientActivity;
     /// Returns the result of the media probes through an address.
     fn media(&self, ip: &FloatingIpName) -> Option<MediaView>;
@@ -46,6 +45,8 @@ pub struct HostFacts {
     pub version: &'static str,
     pub format_max: Format,
     pub format_held_until: Option<WallTime>,
+    /// Why no client can be served at a TLS port.
+    pub certificate_fault: Option<CertificateFault>,
     /// Whether any upstream has been probed.
     pub has_votes: bool,
     /// Whether an upstream at this node's site is not known to be gone.
@@ -159,6 +160,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             version: facts.version.to_owned(),
             applied: state.revision,
             not_ready,
+            certificate_fault: facts.certificate_fault,
             draining: context.is_draining(),
             store: self.store(),
             peers_heard,
@@ -245,41 +247,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
             return Some("no upstream has been probed yet".to_owned());
         }
 
-        // An older leader has no reasons for single addresses.
-        if state.format < Format::AVAILABILITY
-            && let Some(spec) = &state.spec
-        {
-            let reason = self
-                .unserved_route(spec)
-                .or_else(|| self.missing_certificate(spec));
-            if reason.is_some() {
-                return reason;
-            }
-        }
-
         unable_to_serve(state, self.context.me, &facts.obstacles)
-    }
-
-    /// Returns why traffic that a provider routes here would be lost.
-    fn unserved_route(&self, spec: &ClusterSpec) -> Option<String> {
-        let mut routed = spec
-            .floating_ips
-            .iter()
-            .filter(|ip| ip.provider.is_routed());
-        routed.find_map(|ip| {
-            let error = self.context.ip_driver.of(&ip.name)?.observe().error?;
-            Some(format!("{}: {error}", ip.name))
-        })
-    }
-
-    fn missing_certificate(&self, spec: &ClusterSpec) -> Option<String> {
-        if spec.floating_ips.iter().all(|ip| ip.tls_ports.is_empty()) {
-            return None;
-        }
-        Some(format!(
-            "it has no certificate: {}",
-            self.host.missing_certificate()?
-        ))
     }
 
     fn store(&self) -> StoreView {

@@ -80,8 +80,7 @@ pub trait PeerRpc: Clone + Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<RenewalAnswer, Self::Error>> + Send;
 
-    /// Sends several renewals of one incarnation to a node, and returns the answers in order. An
-    /// older node answers only the first, and ignores the others.
+    /// Sends several renewals of one incarnation to a node, and returns the answers in order.
     fn renew_all(
         &self,
         to: NodeId,

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus, RaftStopReason};
 use twinsite_controller::report::report_interval;
 use twinsite_controller::{FaultKind, NodeReport, ProviderDigest, UpstreamView};
-use twinsite_model::{BootTime, DisabledRule, Format, NodeId, State, Timing, UpstreamName};
+use twinsite_model::{BootTime, DisabledRule, NodeId, State, Timing, UpstreamName};
 use votes::{Recipient, VoteTracker};
 
 /// Every n-th report repeats unchanged votes, and lists the rooms in use.
@@ -192,9 +192,8 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             if are_votes_paused && tracker.has_pending() {
                 timer.report_by(next_votes_at);
             } else if !are_votes_paused && leader.is_some() && has_votes_to_send {
-                newest_sent_change =
-                    self.add_votes(&mut report, &mut tracker, state.format, repeats_votes);
-                next_votes_at = now + pause_after_votes(&report, tracker.count(), interval);
+                newest_sent_change = self.add_votes(&mut report, &mut tracker, repeats_votes);
+                next_votes_at = now + pause_after_votes(tracker.count(), interval);
             }
 
             if DisabledRule::OpinionsToldOnce.is_seeded() {
@@ -266,25 +265,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
     }
 
     /// Adds votes to a report, and returns the number of the newest change among them.
-    fn add_votes(
-        &self,
-        report: &mut NodeReport,
-        tracker: &mut VoteTracker,
-        format: Format,
-        repeats: bool,
-    ) -> u64 {
-        if format < Format::SCALE {
-            // The leader may be an older version, which ignores changes.
-            let all = tracker.select_all();
-            report.upstreams = Some(
-                all.upstreams
-                    .iter()
-                    .filter_map(|name| self.observations.vote(name))
-                    .collect(),
-            );
-            return all.through;
-        }
-
+    fn add_votes(&self, report: &mut NodeReport, tracker: &mut VoteTracker, repeats: bool) -> u64 {
         let selection = tracker.select_changes(repeats);
         for upstream in selection.upstreams {
             match self.observations.vote(&upstream) {
@@ -402,19 +383,11 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
     }
 }
 
-/// Returns the time for which no further votes follow those in `report`. `vote_count` is the number
+/// Returns the time for which no further votes follow a report with some. `vote_count` is the number
 /// of all votes that this node has.
-fn pause_after_votes(report: &NodeReport, vote_count: usize, interval: Duration) -> Duration {
+fn pause_after_votes(vote_count: usize, interval: Duration) -> Duration {
     let pause = PAUSE_PER_VOTE.saturating_mul(u32::try_from(vote_count).unwrap_or(u32::MAX));
-
-    // In an older format, each report with votes has all of them, and needs the whole pause. Mere
-    // changes are small, so their pause is capped.
-    let is_complete_list = report.upstreams.is_some();
-    if is_complete_list {
-        pause
-    } else {
-        pause.min(interval / 4)
-    }
+    pause.min(interval / 4)
 }
 
 fn serves_without_quorum(state: &State, report: &NodeReport) -> bool {

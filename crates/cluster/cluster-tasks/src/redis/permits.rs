@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::EndpointView;
 use twinsite_model::{
-    BootTime, DisabledRule, Format, Incarnation, NodeId, PrimaryToken, RedisPrimary, State,
+    BootTime, DisabledRule, Incarnation, NodeId, PrimaryToken, RedisPrimary, State,
 };
 
 /// Number of renewals per permit duration.
@@ -203,10 +203,7 @@ pub(crate) async fn grant<M: NodeRuntime, P: PeerRpc>(
     let timeout = raft.state().redis.usable()?.permit;
     let state = confirmed_state(raft, peers, me, timeout).await?;
 
-    // An older node reports its endpoint as stopped when its own permits have expired.
-    let is_allowed =
-        state.format >= Format::MEETINGS && state.spec.as_ref()?.node(node)?.kind.serves();
-    if !is_allowed {
+    if !state.spec.as_ref()?.node(node)?.kind.serves() {
         return None;
     }
 

@@ -328,6 +328,7 @@ mod tests {
     fn only_a_planned_change_moves_a_server_before_the_next_is_named() {
         let mut state = state(RedisMode::Solo);
         let mut switch = RedisSwitch {
+            kind: twinsite_model::RedisSwitchKind::Ordinary,
             to: Some(NodeId(3)),
             why: String::new(),
             by: String::new(),

@@ -44,8 +44,8 @@ pub struct RelayMessage {
     pub packets: Vec<Vec<u8>>,
     /// From an owner during a handover, oldest first.
     pub ice_checks: Vec<IceCheck>,
-    /// The bytes of all packets that the sender has received on this link. Versions before 0.17.0
-    /// omit it.
+    /// The bytes of all packets that the sender has received on this link. A message that the
+    /// transport has made lacks it.
     pub received_bytes: Option<u64>,
     /// When the sender has found out: whether packets pass each end.
     pub delivers: BTreeMap<RelayEnd, bool>,

@@ -10,9 +10,7 @@ use twinsite_model::spec::TcpRouteSpec;
 use twinsite_model::state::writer::{
     NewClients, WRITER_PATIENCE, WRITER_PERMIT, WriterOrder, WriterOrders,
 };
-use twinsite_model::{
-    BootTime, ClusterSpec, DisabledRule, Format, RouteName, State, UpstreamName, Verdict,
-};
+use twinsite_model::{BootTime, ClusterSpec, DisabledRule, RouteName, State, UpstreamName};
 
 /// A longer time between two reviews shows a stalled node, whose probe results are outdated.
 const STALL_MIN: Duration = Duration::from_secs(1);
@@ -94,7 +92,7 @@ impl WriterGate {
         };
 
         for route in spec.primary_routes() {
-            let choice = choice(state, spec, route);
+            let choice = choice(state, route);
             self.track_sole_primary(now, route, choice, claim);
 
             let order = WriterOrder {
@@ -221,30 +219,11 @@ impl WriterGate {
     }
 }
 
-fn choice<'a>(state: &'a State, spec: &ClusterSpec, route: &'a TcpRouteSpec) -> Option<Choice<'a>> {
-    if state.format >= Format::ROUTE_OUTAGES {
-        let writer = state.writers.get(&route.name)?;
-        return Some(Choice {
-            upstream: &writer.upstream,
-            is_active: writer.is_active,
-        });
-    }
-
-    // An older format has no writers. Its nodes prefer a healthy server at the owner's site.
-    let ip = spec
-        .floating_ips
-        .iter()
-        .find(|ip| ip.ports.contains(&route.port));
-    let site = ip.and_then(|ip| state.active_site(ip));
-    let passes =
-        |name: &&UpstreamName| matches!(state.verdict(name), Verdict::Healthy | Verdict::Draining);
-    let upstream = route.upstreams.iter().filter(passes).min_by_key(|name| {
-        let is_elsewhere = spec.upstream(name).map(|it| &it.site) != site;
-        (state.verdict(name) == Verdict::Draining, is_elsewhere)
-    })?;
+fn choice<'a>(state: &'a State, route: &TcpRouteSpec) -> Option<Choice<'a>> {
+    let writer = state.writers.get(&route.name)?;
     Some(Choice {
-        upstream,
-        is_active: true,
+        upstream: &writer.upstream,
+        is_active: writer.is_active,
     })
 }
 

@@ -244,7 +244,7 @@ fn error_of(status: &Status) -> TransportError {
         Code::FailedPrecondition
         | Code::PermissionDenied
         | Code::InvalidArgument
-        | Code::ResourceExhausted => TransportError::Refused(status.message().to_owned()),
+        | Code::ResourceExhausted => TransportError::Refused(status.into()),
         _ => {
             // tonic's own message is only "transport error". The source chain shows whether the
             // certificate was the cause.

@@ -164,6 +164,6 @@ fn status_of(refused: &MessageRejection) -> Status {
             status.metadata_mut().insert(GENERATION, ours.0.into());
             status
         }
-        _ => Status::failed_precondition(why),
+        _ => refused.mark(Status::failed_precondition(why)),
     }
 }

@@ -73,22 +73,19 @@ async fn stop_reason(node: &Node) -> RaftStopReason {
 
 #[tokio::test(start_paused = true)]
 async fn a_founder_that_a_peer_knows_with_another_disk_stops_permanently() {
-    for is_older in [false, true] {
-        let mut cluster = founder_without_disk().await;
-        cluster.net.set_older(2, is_older);
-        let founder = cluster.launch(1).await.unwrap();
-        let reason = RaftStopReason::LostDisk { peer: NodeId(2) };
-        assert_eq!(stop_reason(&founder).await, reason);
+    let mut cluster = founder_without_disk().await;
+    let founder = cluster.launch(1).await.unwrap();
+    let reason = RaftStopReason::LostDisk { peer: NodeId(2) };
+    assert_eq!(stop_reason(&founder).await, reason);
 
-        wait_for_conflict(&cluster.nodes[&2], 1, PeerConflict::OtherDisk).await;
-        cluster.stop(1).await;
-        assert_eq!(
-            cluster.launch(1).await.err(),
-            Some(RaftStartError::Stopped(reason))
-        );
-        let third = cluster.boot(3).await;
-        wait_for_request(&third, "old").await;
-    }
+    wait_for_conflict(&cluster.nodes[&2], 1, PeerConflict::OtherDisk).await;
+    cluster.stop(1).await;
+    assert_eq!(
+        cluster.launch(1).await.err(),
+        Some(RaftStartError::Stopped(reason))
+    );
+    let third = cluster.boot(3).await;
+    wait_for_request(&third, "old").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,23 +104,20 @@ async fn a_founder_waits_for_a_majority() {
 
 #[tokio::test(start_paused = true)]
 async fn a_founder_joins_the_history_of_a_peer_that_never_met_it() {
-    for is_older in [false, true] {
-        let mut cluster = Cluster::without_nodes(first_founds);
-        let second = cluster.boot(2).await;
-        second
-            .initialize(&[(NodeId(2), "node-2".to_owned())].into())
-            .await
-            .unwrap();
-        cluster.propose("old").await;
-        cluster.net.set_older(2, is_older);
-        cluster.boot(3).await;
+    let mut cluster = Cluster::without_nodes(first_founds);
+    let second = cluster.boot(2).await;
+    second
+        .initialize(&[(NodeId(2), "node-2".to_owned())].into())
+        .await
+        .unwrap();
+    cluster.propose("old").await;
+    cluster.boot(3).await;
 
-        let founder = cluster.boot(1).await;
-        tokio::time::sleep(4 * timing().election_max).await;
-        assert_eq!(founder.status().borrow().last_log, None);
-        second.add_learner(NodeId(1), "node-1").await.unwrap();
-        wait_for_request(&founder, "old").await;
-    }
+    let founder = cluster.boot(1).await;
+    tokio::time::sleep(4 * timing().election_max).await;
+    assert_eq!(founder.status().borrow().last_log, None);
+    second.add_learner(NodeId(1), "node-1").await.unwrap();
+    wait_for_request(&founder, "old").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -219,23 +213,6 @@ async fn a_stray_node_that_knows_all_former_disks_stops_no_member() {
         ));
         cluster.propose_among("later", &[1, 3]).await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_of_an_older_program_learns_the_founding_after_its_upgrade() {
-    let mut cluster = Cluster::without_nodes(first_founds);
-    cluster.net.set_older(2, true);
-    for node in 1..=2 {
-        cluster.boot(node).await;
-    }
-    cluster.propose("old").await;
-    assert_eq!(cluster.nodes[&2].history(), LogHistory::Unnamed);
-
-    cluster.stop(2).await;
-    cluster.net.set_older(2, false);
-    let upgraded = cluster.boot(2).await;
-    cluster.propose("new").await;
-    assert_eq!(upgraded.history(), cluster.nodes[&1].history());
 }
 
 #[tokio::test(start_paused = true)]

@@ -293,7 +293,7 @@ async fn a_peer_must_prove_cluster_and_node() {
     );
 
     let refused = |result: Result<_, TransportError>| match result {
-        Err(TransportError::Refused(why)) => why,
+        Err(TransportError::Refused(why)) => why.message,
         other => panic!("{other:?}"),
     };
     let why = refused(ask(Some(authority.node(3)), 1, address, message(2, 1)).await);
@@ -347,7 +347,7 @@ async fn the_wrong_cluster_is_refused_even_with_the_right_certificate() {
     wrong.header.as_mut().unwrap().cluster = "other".into();
     let refused = ask(Some(authority.node(2)), 1, served.address, wrong).await;
     assert!(
-        matches!(&refused, Err(TransportError::Refused(why)) if why.contains("another cluster")),
+        matches!(&refused, Err(TransportError::Refused(why)) if why.message.contains("another cluster")),
         "{refused:?}"
     );
     served.end().await;
@@ -499,7 +499,7 @@ async fn snapshots_travel_in_bounded_checked_pieces() {
     // All chunks arrive and the checksum is verified. For decoding, see `traps`.
     let wrong = transport.install_snapshot(&to, snapshot(1), DEADLINE).await;
     assert!(
-        matches!(&wrong, Err(TransportError::Refused(why)) if why.contains("malformed")),
+        matches!(&wrong, Err(TransportError::Refused(why)) if why.message.contains("malformed")),
         "{wrong:?}"
     );
 

@@ -62,8 +62,6 @@ pub(crate) enum MessageKind {
 struct Links {
     cut: BTreeSet<(u64, u64)>,
     blocked: BTreeSet<MessageKind>,
-    /// Nodes that neither send nor read the history in a header.
-    older: BTreeSet<u64>,
     sent: Vec<(u64, u64, MessageKind)>,
     answers_take: Duration,
 }
@@ -114,27 +112,6 @@ impl Net {
                     links.cut.remove(&link)
                 };
             }
-        }
-    }
-
-    /// Sets whether a node's messages are those of a program that knows no histories.
-    pub(crate) fn set_older(&self, node: u64, is_older: bool) {
-        let older = &mut self.links.lock().older;
-        if is_older {
-            older.insert(node)
-        } else {
-            older.remove(&node)
-        };
-    }
-
-    fn translate(&self, header: &mut Option<pb::Header>) {
-        let older = &self.links.lock().older;
-        if let Some(header) = header
-            .as_mut()
-            .filter(|it| older.contains(&it.from) || older.contains(&it.to))
-        {
-            header.history = None;
-            header.recipient_disk = None;
         }
     }
 
@@ -203,7 +180,7 @@ impl Transport for MemoryTransport {
         &self,
         to: &RaftDestination,
         _: RaftTrafficClass,
-        mut message: pb::ExchangeRequest,
+        message: pb::ExchangeRequest,
         _: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
         let kind = match message.body.as_ref().unwrap() {
@@ -215,10 +192,8 @@ impl Transport for MemoryTransport {
             Body::Greeting(_) => MessageKind::Greeting,
         };
         let inbound = self.net.reach(self.from, to.node.0, kind)?;
-        self.net.translate(&mut message.header);
 
-        let mut answer = inbound.exchange(message).await?;
-        self.net.translate(&mut answer.header);
+        let answer = inbound.exchange(message).await?;
         self.net.release().await;
         self.net.answer(self.from, to.node.0)?;
         Ok(answer)

@@ -1,21 +1,27 @@
-//! Raises the stored format when all members can read a newer one, and no host holds it back.
+//! Raises the stored format when the members can read a newer one, and no host holds it back.
 
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
-use twinsite_model::{Command, DisabledRule, Format, WallTime};
+use twinsite_model::{Command, DisabledRule, Format, NodeId, WallTime};
 
-/// Raises the format when every member can read the newer one.
+/// Returns the raise that is due.
 pub(crate) fn upgrade(view: &View<'_>) -> Option<(Subject, Command)> {
-    let format = common_format(view, Format::NEWEST)?;
-    if format <= view.state.format {
+    // A hold is known only from its host's reports.
+    if view.awaits_first_reports(&view.spec.nodes).is_some() {
         return None;
     }
 
-    // A hold is known only from its host's reports.
-    let may_be_held = view.awaits_first_reports(&view.spec.nodes).is_some();
-    if may_be_held || held_until(view).is_some() {
-        return None;
-    }
+    // A hold keeps the way back to the previous release, so it never delays that release's format.
+    // Neither does it keep a cluster from serving, if only the newest format can begin.
+    let is_held = held_until(view).is_some();
+    let preferred: &[Format] = match (view.state.awaits_raise(), is_held) {
+        (true, true) => &[Format::PREVIOUS, Format::NEWEST],
+        (false, true) => &[],
+        (_, false) => &[Format::NEWEST, Format::PREVIOUS],
+    };
+
+    let is_due = |format: &&Format| **format > view.state.format && may_begin(view, **format);
+    let format = *preferred.iter().find(is_due)?;
     Some((Subject::Format, Command::RaiseFormat { format }))
 }
 
@@ -33,34 +39,31 @@ pub(crate) fn held_until(view: &View<'_>) -> Option<WallTime> {
         .filter(|until| view.wall() < *until)
 }
 
-/// Returns the newest format that this program and every member that has started can read.
-fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
+/// Returns the members that last ran another version than this one.
+pub(crate) fn other_versions(view: &View<'_>) -> Vec<NodeId> {
+    let nodes = view.state.nodes.iter();
+    let others = nodes.filter(|(_, recorded)| recorded.format_max < Format::NEWEST);
+    others.map(|(node, _)| *node).collect()
+}
+
+/// Whether the state allows a format, and each member that is not known to read it is absent.
+fn may_begin(view: &View<'_>, format: Format) -> bool {
     if DisabledRule::FormatRaisedTooEarly.is_seeded() {
-        return Some(newest);
+        return true;
     }
 
-    let common = view
-        .state
-        .nodes
-        .values()
-        .map(|recorded| recorded.format_max)
-        .min()?
-        .min(newest);
-    if common <= view.state.format {
-        return None;
-    }
-
+    let is_known_reader = |node: NodeId| {
+        let recorded = view.state.nodes.get(&node);
+        recorded.is_some_and(|recorded| recorded.format_max >= format)
+    };
     // A running member may have an older program, so it gets the time to report, and to be
     // recorded.
-    let mut unrecorded = view
-        .spec
-        .nodes
-        .iter()
-        .filter(|node| !view.state.nodes.contains_key(&node.id));
-    let are_absent = unrecorded.all(|node| {
-        let report = view.report_of_any_incarnation(node.id);
+    let is_absent = |node: NodeId| {
+        let report = view.report_of_any_incarnation(node);
         let will_be_recorded = report.is_some_and(|report| report.format_max >= view.state.format);
-        view.contact(node.id).is_silent() && !will_be_recorded
-    });
-    (are_absent && view.state.members_read(common)).then_some(common)
+        view.contact(node).is_silent() && !will_be_recorded
+    };
+
+    let mut members = view.spec.nodes.iter().map(|node| node.id);
+    members.all(|node| is_known_reader(node) || is_absent(node)) && view.state.members_read(format)
 }

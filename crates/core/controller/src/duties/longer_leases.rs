@@ -3,14 +3,13 @@
 
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
-use twinsite_model::{Command, Format, LeaseBound};
+use twinsite_model::{Command, LeaseBound};
 
 /// Returns the command once no lease, of this leader or an earlier one, outlasts one that would be
 /// granted now. A leader that knows the command was elected after this moment, and waits at least
 /// that long.
 pub(crate) fn expiry(view: &View<'_>) -> Option<(Subject, Command)> {
     let is_due = view.state.lease_bound() != LeaseBound::of(view.timing)
-        && view.state.format >= Format::EXCLUSIONS
         && view.leader_term.lease_manager.all_fenced_at() <= view.now + view.timing.wait();
     let command = Command::ForgetLongerLeases {
         spec_changed: view.state.spec_changed(),

@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    BootTime, Command, FloatingIpName, Format, NodeId, Outage, RouteId, Step, Token, WallTime,
+    BootTime, Command, FloatingIpName, NodeId, Outage, RouteId, Step, Token, WallTime,
 };
 
 /// Shortest time of service that separates two outages.
@@ -124,16 +124,9 @@ impl OutageMeter {
                 continue;
             }
 
-            let outage = meter.measure(view, ip);
-            let can_be_stored = view.state.format >= Format::EXCLUSIONS;
-            if can_be_stored {
-                self.unrecorded.extend(outage);
-            }
-
+            self.unrecorded.extend(meter.measure(view, ip));
             let of_routes = meter.routes.measure(view, ip, meter.was_served);
-            if view.state.format >= Format::ROUTE_OUTAGES {
-                self.unrecorded.extend(of_routes);
-            }
+            self.unrecorded.extend(of_routes);
         }
 
         self.next_round
@@ -152,18 +145,39 @@ impl OutageMeter {
         self.unrecorded.drain(..std::mem::take(&mut self.proposed));
     }
 
+    /// Returns the outages that run, as evidence for other decisions.
+    pub(crate) fn running(&self) -> RunningOutages {
+        let mut found = RunningOutages::default();
+        for (ip, meter) in &self.addresses {
+            if let Some(running) = &meter.running {
+                found.addresses.insert(ip.clone(), running.clone());
+            }
+            for (route, began) in meter.routes.starts() {
+                let earliest = found.routes.entry(route.clone()).or_insert(began);
+                *earliest = began.min(*earliest);
+            }
+        }
+        found
+    }
+}
+
+/// The outages that ran at the last measurement.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RunningOutages {
+    addresses: BTreeMap<FloatingIpName, RunningOutage>,
+    routes: BTreeMap<RouteId, WallTime>,
+}
+
+impl RunningOutages {
     /// Returns the start of a route's running outage, if this leader or an earlier one has seen it.
     pub(crate) fn route_down_since(&self, route: &RouteId) -> Option<WallTime> {
-        self.addresses
-            .values()
-            .filter_map(|meter| meter.routes.down_since(route))
-            .min()
+        self.routes.get(route).copied()
     }
 
     /// Returns the start of the running outage of an address, unless it may be the short gap of a
     /// move from a working owner.
     pub(crate) fn down_since(&self, ip: &FloatingIpName, now: WallTime) -> Option<WallTime> {
-        let running = self.addresses.get(ip)?.running.as_ref()?;
+        let running = self.addresses.get(ip)?;
         let is_brief_gap = running.is_gap_of_move && running.outage.length(now) < OUTAGE_MIN;
         (running.counts(now) && !is_brief_gap).then_some(running.outage.began)
     }

@@ -43,7 +43,7 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
 fn touches(view: &View<'_>, ttl: Duration) -> Vec<Command> {
     let pins = &view.state.sessions.pins;
     let confirm_before = rooms_before(view.wall(), ttl / 4).unwrap_or(WallTime(0));
-    let in_use = view.leader_term.duties.rooms_in_use.iter();
+    let in_use = view.leader_term.rooms_in_use.iter();
     let mut stale: Vec<(WallTime, RoomKey)> = in_use
         .filter_map(|room| Some((pins.get(room)?.touched, *room)))
         .filter(|(touched, _)| *touched < confirm_before)
@@ -65,7 +65,7 @@ fn touches(view: &View<'_>, ttl: Duration) -> Vec<Command> {
 /// Returns the command that expires old pins, if the pin of any unused room has outlived `ttl`.
 fn expiry(view: &View<'_>, ttl: Duration) -> Option<Command> {
     let before = rooms_before(view.wall(), ttl)?;
-    let in_use = &view.leader_term.duties.rooms_in_use;
+    let in_use = &view.leader_term.rooms_in_use;
     let pins = &view.state.sessions.pins;
     let is_due = pins
         .iter()

@@ -9,17 +9,13 @@ use crate::evidence::view::View;
 use servers::Servers;
 use twinsite_model::spec::TcpRouteSpec;
 use twinsite_model::state::writer::{WRITER_PERMIT, Writer};
-use twinsite_model::{Command, DisabledRule, Format, NodeId, RouteName, UpstreamName, Verdict};
+use twinsite_model::{Command, DisabledRule, NodeId, RouteName, UpstreamName, Verdict};
 
 /// Number of long delays for which an unhealthy writer stays, while an address may move to it.
 const MOVE_DELAYS: u32 = 3;
 
 /// Returns the choices and activations that are due. Every report repeats this evaluation.
 pub(crate) fn commands(view: &View<'_>) -> Vec<Command> {
-    if view.state.format < Format::ROUTE_OUTAGES {
-        return Vec::new();
-    }
-
     let servers = Servers::of(view);
     let routes = view.spec.primary_routes();
     routes

@@ -12,7 +12,7 @@ use crate::controller::Controller;
 use crate::input::ControllerEffect;
 use crate::report::FaultKind;
 use std::time::Duration;
-use twinsite_model::{BootTime, Command, Format, Incarnation, NodeId, State, WallTime};
+use twinsite_model::{BootTime, Command, Incarnation, NodeId, State, WallTime};
 
 /// Largest difference between the wall clock and the estimate that is no step.
 const TOLERANCE: Duration = Duration::from_secs(2);
@@ -24,8 +24,6 @@ const CORRECTION_DELAY: Duration = Duration::from_secs(10);
 pub(crate) struct ClusterClock {
     /// The cluster's time at an instant of this node. `None` before the first input.
     anchor: Option<(WallTime, BootTime)>,
-    /// Whether the state's format has corrections.
-    can_correct: bool,
     /// The state's number of corrections at the last input.
     corrections: u64,
     /// This node's recorded incarnation at the last input.
@@ -42,9 +40,6 @@ impl ClusterClock {
         let Some(estimate) = self.estimate(now) else {
             return wall;
         };
-        if !self.can_correct {
-            return wall.max(estimate);
-        }
         if wall.since(estimate).max(estimate.since(wall)) <= TOLERANCE {
             wall
         } else {
@@ -52,16 +47,9 @@ impl ClusterClock {
         }
     }
 
-    /// Without corrections the estimate runs slightly slow, so that the real time catches up with
-    /// it.
     fn estimate(&self, now: BootTime) -> Option<WallTime> {
         let (time, at) = self.anchor?;
-        let passed = now.since(at);
-        Some(time.plus(if self.can_correct {
-            passed
-        } else {
-            passed / 8 * 7
-        }))
+        Some(time.plus(now.since(at)))
     }
 
     /// Updates the estimate from the state and this node's clocks, and times a disagreement of the
@@ -81,14 +69,14 @@ impl ClusterClock {
         }
 
         let agrees = self.time(now, wall) == wall;
-        if agrees && self.can_correct {
+        if agrees {
             // The drift between the two clocks must not add up to a step.
             self.anchor = Some((wall, now));
         }
 
         // `correct_clock` acts on a lasting disagreement. One that remains after a correction is
         // timed anew.
-        let differs = leads && self.can_correct && !agrees;
+        let differs = leads && !agrees;
         if !differs {
             self.differs_since = None;
         } else if is_corrected || self.differs_since.is_none() {
@@ -109,20 +97,17 @@ impl ClusterClock {
         let incarnation = state.nodes.get(&me).map(|recorded| recorded.incarnation);
         let is_newly_recorded = incarnation != self.incarnation;
         let is_corrected = state.clock_corrections != self.corrections;
-        let can_correct = state.format >= Format::FOUNDING;
         self.incarnation = incarnation;
         self.corrections = state.clock_corrections;
 
         // The state's time is that of its last command, and may be old. It is current just after
-        // these commands: a correction, the upgrade to a format with corrections, and the record of
-        // this follower's start.
-        let has_joined = can_correct && !leads && is_newly_recorded;
-        let is_upgraded = can_correct != self.can_correct;
-        let is_state_time_current = is_corrected || is_upgraded || has_joined;
+        // a correction, and after the record of this follower's start.
+        let has_joined = !leads && is_newly_recorded;
+        let is_state_time_current = is_corrected || has_joined;
         let anchor = match self.anchor {
             // The stored state does not show how long the node was down, so a node begins with its
             // wall clock.
-            None if can_correct => (wall.max(state.wall), now),
+            None => (wall.max(state.wall), now),
             // An old time in the state is only a lower bound, so an estimate beyond it stands.
             Some(anchor) if !is_state_time_current && self.estimate(now) >= Some(state.wall) => {
                 anchor
@@ -130,7 +115,6 @@ impl ClusterClock {
             _ => (state.wall, now),
         };
         self.anchor = Some(anchor);
-        self.can_correct = can_correct;
     }
 
     /// Whether other proposals must wait. Their times would be wrong after the pending correction.

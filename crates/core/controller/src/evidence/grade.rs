@@ -19,7 +19,6 @@ use super::routes;
 use super::site_health;
 use super::view::View;
 use crate::report::{FaultKind, NodeReport, PathFault, PathView};
-use twinsite_model::released_text::NodeFaultSubject;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, NodeId};
 
@@ -150,7 +149,7 @@ fn own_flaws(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Vec<F
 /// differences that a move does repair.
 fn failing_probes(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Flaw> {
     let routes = routes::at(view, &ip.name, node)?;
-    let command = NodeFaultSubject::UPSTREAM_COMMAND;
+    let command = "`twinsite upstream list`";
     if routes.are_all_down {
         let why = format!("its own probes find no working upstream; {command} has their errors");
         return Some(Flaw::new(

@@ -13,9 +13,7 @@ pub(crate) use reports::ReportChange;
 
 use super::routes::RouteStates;
 use super::verdicts::HealthVotes;
-use crate::duties::entrances::EntranceJudge;
-use crate::duties::outages::OutageMeter;
-use crate::duties::trials::TrialJudge;
+use crate::duties::outages::RunningOutages;
 use crate::input::ProposalId;
 use crate::lease::manager::LeaseManager;
 use crate::report::NodeReport;
@@ -53,20 +51,9 @@ pub(crate) struct LeaderTerm {
     pub(crate) timeline: StateTimeline,
     pub(crate) placement: PlacementMemory,
     pub(crate) alarms: AlarmState,
-    pub(crate) duties: DutyState,
-}
-
-/// The state of the leader's periodic duties.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct DutyState {
-    pub(crate) outages: OutageMeter,
-    pub(crate) trial: TrialJudge,
-    pub(crate) entrances: EntranceJudge,
-    /// The time since which another site would serve the application better.
-    pub(crate) application_worse_since: Option<BootTime>,
+    pub(crate) running_outages: RunningOutages,
     /// The rooms that nodes have reported since the last maintenance.
     pub(crate) rooms_in_use: BTreeSet<RoomKey>,
-    pub(crate) rooms_maintained_at: BootTime,
 }
 
 impl LeaderTerm {
@@ -86,10 +73,8 @@ impl LeaderTerm {
             timeline: StateTimeline::new(now),
             placement: PlacementMemory::default(),
             alarms: AlarmState::default(),
-            duties: DutyState {
-                rooms_maintained_at: now,
-                ..DutyState::default()
-            },
+            running_outages: RunningOutages::default(),
+            rooms_in_use: BTreeSet::new(),
         }
     }
 
@@ -131,7 +116,7 @@ impl LeaderTerm {
         report.upstreams = None;
         *report.vote_changes = crate::VoteChanges::default();
         let rooms = std::mem::take(&mut report.rooms_in_use);
-        self.duties.rooms_in_use.extend(rooms);
+        self.rooms_in_use.extend(rooms);
 
         // A holder's probe of itself never leaves the host.
         for seen in report.floating_ips.values_mut() {

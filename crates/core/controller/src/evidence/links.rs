@@ -3,7 +3,7 @@
 //! A link is *sound* unless it has a [`LinkFault`].
 
 use super::view::View;
-use crate::report::{LinkView, NodeReport, RoundTrip, ping_interval};
+use crate::report::{LinkView, NodeReport, RoundTrip};
 use std::time::Duration;
 use twinsite_model::{BootTime, NodeId, Timing};
 
@@ -58,12 +58,7 @@ pub(crate) fn is_answered_after(
         return false;
     };
 
-    // An older program lists a node until the ping after the answered one has timed out.
-    let longest_age = 2 * ping_interval(view.timing);
-    let age = match report.links.get(&node) {
-        Some(link) => link.answered_age,
-        None => report.peers_heard.contains(&node).then_some(longest_age),
-    };
+    let age = report.links.get(&node).and_then(|link| link.answered_age);
     age.is_some_and(|age| arrived > time + age + view.timing.round_trip_max())
 }
 

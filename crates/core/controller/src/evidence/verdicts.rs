@@ -8,7 +8,6 @@
 use crate::report::{DETAIL_LENGTH_MAX, FailedProbes, NodeReport, UpstreamView};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use twinsite_model::released_text;
 use twinsite_model::state::EVIDENCE_MAX;
 use twinsite_model::{BootTime, Incarnation, NewVerdict, NodeId, UpstreamName, Verdict};
 
@@ -319,21 +318,23 @@ impl HealthVotes {
     }
 }
 
-/// Returns one line for each observer.
+/// Returns one line for each observer, with the failed probes first.
 fn evidence(
     votes: &BTreeMap<NodeId, Vote>,
     observers: &BTreeSet<NodeId>,
     name: &impl Fn(NodeId) -> String,
 ) -> Vec<String> {
-    let line = |(node, vote): (&NodeId, &Vote)| {
-        released_text::vote_line(&name(*node), vote.healthy, &vote.detail)
-    };
-    votes
+    let mut votes: Vec<_> = votes
         .iter()
         .filter(|(node, _)| observers.contains(node))
-        .take(EVIDENCE_MAX)
-        .map(line)
-        .collect()
+        .collect();
+    votes.sort_by_key(|(_, vote)| vote.healthy);
+
+    let line = |(node, vote): (&NodeId, &Vote)| {
+        let result = if vote.healthy { "good" } else { "bad" };
+        format!("{}: {result} ({})", name(*node), vote.detail)
+    };
+    votes.into_iter().take(EVIDENCE_MAX).map(line).collect()
 }
 
 /// The votes of some observers on one upstream.

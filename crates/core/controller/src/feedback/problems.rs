@@ -10,16 +10,18 @@ pub use upstreams::ProbeFailure;
 
 use super::alarms;
 use super::notice::{Alarm, Obstacle};
+use crate::duties::format;
 use crate::evidence::grade;
 use crate::evidence::routes::{self, RouteFault};
 use crate::evidence::service::Failure;
 use crate::evidence::view::View;
 use crate::evidence::voters::VoterCount;
 use crate::moves::{provider_calls, rules};
+use crate::report::CertificateFault;
 use crate::report::FaultKind;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use symptoms::Symptom;
-use twinsite_model::released_text::NodeFaultSubject;
 use twinsite_model::{FloatingIpName, NodeId, Revision, RouteId, SiteName, UpstreamName, Verdict};
 
 /// A cause, and all that follows from it.
@@ -40,6 +42,8 @@ pub struct Problem {
     pub follows_change: bool,
     /// The conditions of alarms that it explains, the most important first.
     pub conditions: Vec<Alarm>,
+    /// The reasons of single nodes that only repeat this problem.
+    pub node_reasons: Vec<String>,
     /// The raised alarm whose notification covers all others. `None` while that is still to be
     /// raised.
     pub lead: Option<Alarm>,
@@ -55,6 +59,8 @@ impl Problem {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
+    /// The data has a format that this version only replays. These members last ran another version.
+    OldFormat(Vec<NodeId>),
     Paused,
     /// The certificates of these nodes are withdrawn, so the other nodes reject them.
     Withdrawn(Vec<NodeId>),
@@ -95,6 +101,8 @@ pub enum Cause {
     NodeFault {
         nodes: Vec<NodeId>,
         why: String,
+        /// The fault of their certificates, if that is the reason.
+        certificate: Option<CertificateFault>,
     },
     /// No running node has this address, and the cluster is moving it.
     Vacant(FloatingIpName),
@@ -122,6 +130,10 @@ fn groups(view: &View<'_>, me: NodeId) -> Vec<(Cause, Vec<Symptom>)> {
     // The symptoms come with causes before their effects. So the first remaining symptom starts a
     // group, and takes all symptoms that its cause explains.
     let mut left = symptoms::all(view, me);
+    if view.state.awaits_raise() {
+        return vec![(Cause::OldFormat(format::other_versions(view)), left)];
+    }
+
     let mut groups = Vec::new();
     while let Some(first) = left.first().cloned() {
         let cause = cause_of(view, me, &first, &left);
@@ -186,6 +198,7 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
         return Cause::NodeFault {
             nodes,
             why: why.to_owned(),
+            certificate: first.certificate_fault(view),
         };
     }
 
@@ -264,6 +277,23 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
     }
 }
 
+/// Returns the reasons of the candidates whose probes fail, if no upstream is healthy. The problem
+/// has the error of a probe, and such a reason only refers to that.
+fn node_reasons(view: &View<'_>, cause: &Cause) -> Vec<String> {
+    if !matches!(cause, Cause::Upstreams { .. }) || has_healthy_upstream(view) {
+        return Vec::new();
+    }
+
+    let mut reasons = BTreeSet::new();
+    for ip in view.spec.service_ips() {
+        let candidates = view.spec.candidates(ip);
+        let flaws = candidates.flat_map(|node| grade::flaws(view, ip, node.id));
+        let of_probes = flaws.filter(|flaw| flaw.evidence == grade::Evidence::Upstreams);
+        reasons.extend(of_probes.map(|flaw| flaw.why));
+    }
+    reasons.into_iter().collect()
+}
+
 /// Whether the certificate in a node's last report to this leader is withdrawn.
 fn is_withdrawn(view: &View<'_>, node: NodeId) -> bool {
     let last = view.leader_term.reports.latest(node);
@@ -281,6 +311,7 @@ fn route_fault(view: &View<'_>, symptom: &Symptom) -> Option<RouteFault> {
 fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
     let alarm = symptom.alarm();
     match cause {
+        Cause::OldFormat(_) => true,
         Cause::NoFailover(_) => false,
         // The pause explains an outage only if it blocks the move that the address needs.
         Cause::Paused => symptom
@@ -308,7 +339,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
             }
         },
         // A failed order belongs to the same problem. So do the lack of a usable standby, the
-        // clients' failing requests, and a node's fault whose text concerns a certificate.
+        // clients' failing requests, and a node's own lack of a certificate.
         Cause::NoCertificate { .. } => {
             matches!(symptom, Symptom::Down(_, Failure::NoCertificate))
                 || matches!(
@@ -319,9 +350,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                             | Alarm::RequestsFail { .. }
                     )
                 )
-                || symptom
-                    .node_fault()
-                    .is_some_and(|(_, why)| NodeFaultSubject::of(why).is_certificate())
+                || symptom.certificate_fault(view).is_some()
         }
         Cause::Upstreams { .. } | Cause::Unstarted(_) => {
             upstreams::explain(view, symptom, |_| true)
@@ -335,7 +364,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
             ) || route_fault(view, symptom) == Some(RouteFault::Requests)
                 || (!has_healthy_upstream(view) && upstreams::explain(view, symptom, |_| true))
         }
-        Cause::NodeFault { nodes, why } => follows_from_node_fault(view, nodes, why, symptom),
+        Cause::NodeFault { nodes, why, .. } => follows_from_node_fault(view, nodes, why, symptom),
         Cause::Alarm(Alarm::RequestsFail { .. }) => {
             route_fault(view, symptom) == Some(RouteFault::Requests)
         }
@@ -564,6 +593,7 @@ fn problem(view: &View<'_>, cause: Cause, symptoms: &[Symptom]) -> Problem {
         matches!(cause, Cause::Upstreams { .. }) && routes::unconfirmed(view).is_some();
 
     Problem {
+        node_reasons: node_reasons(view, &cause),
         down_routes,
         has_unconfirmed_route,
         follows_change,

@@ -14,7 +14,6 @@ use super::notice::{Alarm, Drift};
 use super::problems::{Cause, ProbeFailure, Problem, Repair};
 use crate::report::ProbeReply;
 use std::fmt::Display;
-use twinsite_model::released_text::{self, NodeFaultSubject};
 use twinsite_model::spec::diff;
 use twinsite_model::{FloatingIpName, NodeId, RouteId, State, UpstreamName, Verdict};
 
@@ -138,7 +137,9 @@ impl Summary {
                 self.headline_text(state) + "."
             }
             (Cause::Unstarted(_), _) => "They get no clients, and raise no alarm yet.".to_owned(),
-            (Cause::Paused, _) => "A failed owner is not replaced.".to_owned(),
+            (Cause::Paused | Cause::OldFormat(_), _) => {
+                "A failed owner is not replaced.".to_owned()
+            }
             (Cause::NoCertificate { .. }, _) => {
                 "Browsers reject the service without a valid certificate.".to_owned()
             }
@@ -175,6 +176,17 @@ impl Cause {
     pub(crate) fn title(&self, state: &State) -> String {
         let names = |nodes: &[NodeId]| list(nodes.iter().map(|node| state.node_name(*node)));
         match self {
+            Self::OldFormat(nodes) if nodes.is_empty() => {
+                format!(
+                    "The cluster is converting its data from format {}",
+                    state.format.0
+                )
+            }
+            Self::OldFormat(nodes) => format!(
+                "The cluster does nothing while its data has format {}, and {} last ran another version",
+                state.format.0,
+                names(nodes)
+            ),
             Self::NoFailover(why) => format!("A failover would not keep the service: {why}"),
             Self::Stopped { node, why } => format!("{} has stopped: {why}", state.node_name(*node)),
             Self::Withdrawn(nodes) => format!("The certificate of {} is withdrawn", names(nodes)),
@@ -224,7 +236,7 @@ impl Cause {
             }
             Self::Upstreams { names, probe } => unhealthy(state, names, probe.as_ref()),
             Self::Unstarted(names) => format!("Not started yet: {}", list(names)),
-            Self::NodeFault { nodes, why } => {
+            Self::NodeFault { nodes, why, .. } => {
                 format!("{} cannot serve clients: {why}", names(nodes))
             }
             Self::Cached { ip, node } => format!(
@@ -253,6 +265,12 @@ impl Cause {
 /// Words the operator's next step for a problem.
 fn remedy(state: &State, problem: &Problem) -> String {
     let text = match &problem.cause {
+        Cause::OldFormat(nodes) if nodes.is_empty() => "Wait a few seconds.",
+        Cause::OldFormat(_) => {
+            "Stop each node of another version. Then install this version on its host, and start \
+             it again. The cluster serves as soon as a majority has this version, and no other \
+             version runs."
+        }
         Cause::NoFailover(_) => "`twinsite explain` lists all reasons.",
         Cause::Withdrawn(_) => {
             "`twinsite members remove NAME` takes such a node out of the quorum."
@@ -295,9 +313,10 @@ fn remedy(state: &State, problem: &Problem) -> String {
         {
             return format!("`twinsite failover --ip {ip}` moves the address.");
         }
-        Cause::NodeFault { why, .. } if NodeFaultSubject::of(why).is_certificate() => {
-            "`twinsite certificate list` shows each host's certificates."
-        }
+        Cause::NodeFault {
+            certificate: Some(_),
+            ..
+        } => "`twinsite certificate list` shows each host's certificates.",
         Cause::NodeFault { .. } => "`twinsite explain` shows each candidate.",
         Cause::Cached { .. } => "Wait for the records' TTL; all other clients are served already.",
         Cause::Vacant(_) => "`twinsite explain` shows what the cluster waits for.",
@@ -388,7 +407,7 @@ fn unhealthy(state: &State, upstreams: &[UpstreamName], probe: Option<&ProbeFail
     let subject = if may_be_wrong {
         format!("The probes of {} fail", list(upstreams))
     } else if all.all(|it| state.verdict(&it.name) == Verdict::Unhealthy) {
-        released_text::NO_HEALTHY_UPSTREAM.to_owned()
+        "No upstream is healthy".to_owned()
     } else {
         format!("Unhealthy: {}", list(upstreams))
     };

@@ -12,9 +12,8 @@ use crate::report::PathFault;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
-use twinsite_model::released_text;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{DisabledRule, Format, NodeId, Outcome, Owner, Reason, Token, WallTime};
+use twinsite_model::{DisabledRule, NodeId, Outcome, Owner, Reason, Token, WallTime};
 
 /// Delay for the host's own facts. A carrier may flap for less.
 const SHORT_DELAY: Duration = Duration::from_secs(1);
@@ -51,13 +50,10 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
         return Vec::new();
     };
 
-    // A fault of the node counts only while the node reports that it holds the address. Older
-    // formats cannot store such a move.
+    // A fault of the node counts only while the node reports that it holds the address.
     let is_held = is_held(view, ip, owner);
     let may_move = |flaw: &Flaw| {
-        flaw.grade.is_impaired_or_dead()
-            && (flaw.evidence == Evidence::Site
-                || (is_held && view.state.format >= Format::AVAILABILITY))
+        flaw.grade.is_impaired_or_dead() && (flaw.evidence == Evidence::Site || is_held)
     };
 
     let routes_down = |node| routes::at(view, &ip.name, node).map_or(0, |it| it.down_count);
@@ -354,10 +350,9 @@ impl Difference {
         // breaks connections that work.
         let is_costly = evidence.is_from_observers()
             && (ip.provider.is_routed() || Outside::of(view, ip).has_traffic_despite(&self.flaw));
-        // A fixed line in a move's recorded evidence marks the move as an attempt.
         let last_attempt = recent
             .iter()
-            .find(|made| is_costly && !made.has_helped && released_text::is_attempt(made.evidence));
+            .find(|made| is_costly && !made.has_helped && made.is_attempt);
         let after_attempt = last_attempt.map(|made| made.ended_at.plus(BACK_OFF_RESET_TIME));
 
         after_loss
@@ -367,19 +362,18 @@ impl Difference {
 }
 
 /// A finished move that took an address from a running owner for a fault.
-struct FaultMove<'a> {
+struct FaultMove {
     from: NodeId,
     ended_at: WallTime,
     /// Whether an observer then reached the address, and the fault did not follow it.
     has_helped: bool,
-    /// The lines of text that justify the move in the history.
-    evidence: &'a [String],
+    is_attempt: bool,
 }
 
 /// Returns an address's moves for faults, the newest first, back to the last pause of
 /// [`BACK_OFF_RESET_TIME`].
-fn recent_fault_moves<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Vec<FaultMove<'a>> {
-    let mut recent: Vec<FaultMove<'a>> = Vec::new();
+fn recent_fault_moves(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<FaultMove> {
+    let mut recent: Vec<FaultMove> = Vec::new();
     for made in view.state.history.iter().rev() {
         let has_assigned = made.ip == ip.name && made.token.is_some();
         let is_for_fault = matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy);
@@ -406,7 +400,7 @@ fn recent_fault_moves<'a>(view: &View<'a>, ip: &FloatingIpSpec) -> Vec<FaultMove
             from: from.node,
             ended_at,
             has_helped: outcome == Outcome::Verified && is_proven,
-            evidence: &made.evidence,
+            is_attempt: made.is_attempt,
         });
     }
     recent

@@ -40,6 +40,7 @@ pub(crate) fn begin(view: &View<'_>, request: &MoveRequest) -> Result<Command, O
         target: target.node,
         target_incarnation: target.incarnation,
         detection: Duration::ZERO,
+        is_attempt: false,
         overrides: request.overrides.clone(),
     })
 }

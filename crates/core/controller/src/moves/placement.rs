@@ -25,7 +25,7 @@ use cause::{MoveNeed, move_need};
 use std::time::Duration;
 use target::{TargetChoice, choose};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
-use twinsite_model::{BootTime, Command, Format, NodeId, Owner, Reason, SafetyRule};
+use twinsite_model::{BootTime, Command, NodeId, Owner, Reason, SafetyRule};
 
 /// Time for which non-urgent moves are suppressed after an operator aborted a move.
 pub(crate) const RETRY_DELAY_AFTER_ABORT: Duration = Duration::from_mins(10);
@@ -277,17 +277,13 @@ impl ProposedMove {
             detection: owner
                 .and_then(|owner| self.detection(view, ip, owner))
                 .unwrap_or_default(),
+            is_attempt: self.cause.is_attempt(),
         }
     }
 
     /// Returns for how long the address has been unserved; `None` if it is served, or its owner has
     /// reported its end.
     fn detection(&self, view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Duration> {
-        // Older formats cannot store this time.
-        if view.state.format < Format::RECORDS {
-            return None;
-        }
-
         if let Some(found) = &self.cause.difference {
             if !found.flaw.impact.is_outage() {
                 return None;

@@ -15,8 +15,8 @@ use crate::report::{ProviderDigest, ProviderView, RoutingView};
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    BootTime, Command, DisabledRule, FloatingIpName, Format, NodeId, Operation, Owner,
-    ProviderCall, ProviderCallId, ProviderCallOutcome, Step,
+    BootTime, Command, DisabledRule, FloatingIpName, NodeId, Operation, Owner, ProviderCall,
+    ProviderCallId, ProviderCallOutcome, Step,
 };
 
 /// Pause between provider calls, so that a rejecting provider is not flooded. It is longer once
@@ -105,7 +105,7 @@ pub(crate) fn call_with_failed_task(
 
 /// Returns the next action for the routing of an address.
 pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec) -> NextAction {
-    if view.state.format < Format::PROVIDER_CALLS || view.spec.policy.observe_only {
+    if view.spec.policy.observe_only {
         return NextAction::default();
     }
     let Some(entry) = view.state.floating_ips.get(&ip.name) else {

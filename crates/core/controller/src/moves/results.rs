@@ -6,7 +6,7 @@ use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{Command, Format, NodeId, Operation, Outcome, Step, StepResult};
+use twinsite_model::{Command, NodeId, Operation, Outcome, Step, StepResult};
 
 /// Returns the record of a move whose clients have arrived.
 pub(super) fn passed(
@@ -38,7 +38,7 @@ pub(super) fn passed(
         .step(Step::Move)
         .filter(|_| has_changed_route && !may_have_waited)
         .map(|assignment| view.wall().since(assignment.started));
-    record(view, ip, operation.target, took, None)
+    record(ip, operation.target, took, None)
 }
 
 /// Returns the record of a move whose verification has timed out with this `detail`. A move
@@ -63,7 +63,7 @@ pub(super) fn failed(
         None if outside.has_observers() => outside.outage().unwrap_or_else(|| detail.to_owned()),
         None => return None,
     };
-    record(view, ip, operation.target, None, Some(why))
+    record(ip, operation.target, None, Some(why))
 }
 
 /// Returns the record that corrects a failure, if the clients have reached the owner since.
@@ -87,7 +87,7 @@ pub(crate) fn late_arrival(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Comma
     if !has_arrived {
         return None;
     }
-    record(view, ip, owner, None, None)
+    record(ip, owner, None, None)
 }
 
 /// Describes the failure of the last move or rehearsal to a node, if there was one.
@@ -101,14 +101,12 @@ pub(crate) fn known_failure(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) 
 }
 
 fn record(
-    view: &View<'_>,
     ip: &FloatingIpSpec,
     node: NodeId,
     took: Option<Duration>,
     failure: Option<String>,
 ) -> Option<Command> {
-    let can_be_stored = view.state.format >= Format::MOVE_RESULTS;
-    (can_be_stored && !ip.is_fixed()).then(|| Command::RecordMoveResult {
+    (!ip.is_fixed()).then(|| Command::RecordMoveResult {
         ip: ip.name.clone(),
         node,
         took,

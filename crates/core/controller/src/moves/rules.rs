@@ -11,7 +11,7 @@ use crate::evidence::{grade, routes};
 use crate::redis;
 use crate::report::{FaultKind, StoreView};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
-use twinsite_model::{DisabledRule, Format, OperationKind, Reason, SafetyRule};
+use twinsite_model::{DisabledRule, OperationKind, Reason, SafetyRule};
 
 /// Urgency and origin of the move that the rules evaluate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -272,8 +272,8 @@ fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bo
 }
 
 /// After too many failovers, blocks the automatic failovers and failbacks that can wait: those away
-/// from an owner that still serves some clients. With a limit of zero or an older format of the
-/// replicated state, the failover from a lost owner waits too.
+/// from an owner that still serves some clients. With a limit of zero, the failover from a lost
+/// owner waits too.
 fn breaker_closed(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -296,10 +296,8 @@ fn breaker_closed(
         return (true, detail);
     }
 
-    // A limit of zero is an operator's decision, so it blocks every automatic failover. Before the
-    // format `AVAILABILITY`, the state machine would itself reject a failover beyond the limit.
-    let blocks_all = policy.failovers_max == 0
-        || (view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover);
+    // A limit of zero is an operator's decision, so it blocks every automatic failover.
+    let blocks_all = policy.failovers_max == 0;
 
     let owner_still_serves = urgency.reason.leaves_living_owner()
         || (urgency.reason == Reason::Unreachable && !urgency.unserved);

@@ -12,7 +12,7 @@ use crate::operator::OperatorRefusal;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{
-    Command, FloatingIpName, Format, MoveResult, NodeId, Operation, OperationKind, Outcome, Reason,
+    Command, FloatingIpName, MoveResult, NodeId, Operation, OperationKind, Outcome, Reason,
 };
 
 /// Age at which a passed rehearsal is repeated.
@@ -86,8 +86,7 @@ pub(crate) fn request(view: &View<'_>, name: &FloatingIpName) -> Result<Command,
 /// Returns why the failover of an address must not be rehearsed now.
 fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     let is_paused = view.state.pause.is_some() || view.spec.policy.observe_only;
-    let is_starting = view.state.format < Format::MOVE_RESULTS
-        || view.awaits_first_reports(&view.spec.nodes).is_some();
+    let is_starting = view.awaits_first_reports(&view.spec.nodes).is_some();
     let mut ips = view.spec.service_ips();
     let moving = ips.find(|other| view.operation(&other.name).is_some());
 
@@ -268,6 +267,7 @@ impl<'a> Rehearsals<'a> {
             target_incarnation: self.view.state.nodes.get(&target)?.incarnation,
             overrides: Vec::new(),
             detection: Duration::ZERO,
+            is_attempt: false,
         })
     }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    Command, FloatingIpName, Format, Incarnation, NodeId, Operation, OperationKind, Outcome, Owner,
-    Reason, Step, StepResult,
+    Command, FloatingIpName, Incarnation, NodeId, Operation, OperationKind, Outcome, Owner, Reason,
+    Step, StepResult,
 };
 
 /// Change that the specification requires of a held address.
@@ -94,21 +94,16 @@ fn begin(
         return NextAction::wait(None, "a running node to become available");
     };
 
-    let reason = if view.state.format >= Format::AVAILABILITY {
-        Reason::Reconfigured
-    } else {
-        Reason::OwnerIneligible
-    };
-
     NextAction::propose([Command::BeginOperation {
         ip: ip.clone(),
         kind: OperationKind::Placement,
-        reason,
+        reason: Reason::Reconfigured,
         evidence: vec![wanted.why().to_owned()],
         from: Some(owner.token),
         target,
         target_incarnation,
         detection: Duration::ZERO,
+        is_attempt: false,
         overrides: Vec::new(),
     }])
 }

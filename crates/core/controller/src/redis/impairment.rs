@@ -10,7 +10,7 @@ use crate::evidence::view::View;
 use crate::feedback::notice::Alarm;
 use crate::report::{RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments};
 use std::time::Duration;
-use twinsite_model::released_text::RedisSwitchKind;
+use twinsite_model::RedisSwitchKind;
 use twinsite_model::{DisabledRule, NodeId, RedisPrimary, RedisSwitch};
 
 /// Pause after a takeover. Each further recent takeover multiplies it by four, up to the maximum.
@@ -74,7 +74,7 @@ pub(super) fn takeover(
     } else {
         return None;
     };
-    (!backs_off(view)).then(|| (to, RedisSwitchKind::Takeover.reason(&why)))
+    (!backs_off(view)).then(|| (to, format!("the primary is impaired: {why}")))
 }
 
 /// Returns the owner if neither its endpoint nor its probes reach the primary. The endpoint also
@@ -113,7 +113,7 @@ fn backs_off(view: &View<'_>) -> bool {
         .redis
         .moves
         .iter()
-        .filter(|change| RedisSwitchKind::of(&change.why) == RedisSwitchKind::Takeover);
+        .filter(|change| change.kind == RedisSwitchKind::Takeover);
     let mut ages = takeovers
         .rev()
         .map(|change| view.wall().since(change.ended));
@@ -135,7 +135,7 @@ pub(super) fn is_forced(
     switch: &RedisSwitch,
     to: NodeId,
 ) -> bool {
-    RedisSwitchKind::of(&switch.why) == RedisSwitchKind::Takeover
+    switch.kind == RedisSwitchKind::Takeover
         && is_unreached(view, last.node)
         && server(view, to)
             .is_some_and(|target| is_fit(view, to, target) && keeps_data(view, last, (to, target)))

@@ -76,7 +76,7 @@ pub struct ObserverView {
     pub candidate_ports: BTreeMap<(NodeId, u16), PathQuality>,
     /// Result of the probes of the address's ports at the other candidates' private addresses.
     pub private_ports: BTreeMap<(NodeId, u16), PathQuality>,
-    /// Result of the last small probe of each port of the address. An older node sends none.
+    /// Result of the last small probe of each port of the address.
     pub ports: BTreeMap<u16, PathQuality>,
     /// Time for which a port has been silent.
     pub silent_for: Option<Duration>,

@@ -81,7 +81,7 @@ pub struct RedisServerView {
     /// Upper bound on the time since a replica's last contact with its primary, when observed;
     /// `None` if there was no contact yet.
     pub silence: Option<Duration>,
-    /// The server's faults and progress. An older node reports the default.
+    /// The server's faults and progress.
     pub condition: RedisCondition,
 }
 

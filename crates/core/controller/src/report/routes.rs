@@ -28,7 +28,7 @@ pub enum RouteView {
     LacksFiles,
 }
 
-/// How the probes of an unhealthy upstream fail. An older node reports the default.
+/// How the probes of an unhealthy upstream fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FailedProbes {
     /// The reaction to the last failed probe.

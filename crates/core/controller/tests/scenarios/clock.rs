@@ -5,7 +5,7 @@ use std::time::Duration;
 use twinsite_controller::{
     Controller, ControllerEffect, FaultKind, Input, OperatorAction, ProposalFailure,
 };
-use twinsite_model::{BootTime, Command, Format};
+use twinsite_model::{BootTime, Command};
 
 const SECOND: Duration = Duration::from_secs(1);
 const YEAR: u64 = 365 * 24 * 3_600_000;
@@ -163,30 +163,5 @@ fn other_tasks_propose_no_time_ahead_of_the_cluster() {
     assert_eq!(
         cluster.core.leader.proposal_time(now, cluster.wall()),
         right
-    );
-}
-
-#[test]
-fn an_earlier_format_follows_a_step_without_a_correction() {
-    let mut cluster = Cluster::new(|_| {});
-    cluster.core.state.format = Format::SCALE;
-    cluster
-        .core
-        .state
-        .nodes
-        .values_mut()
-        .for_each(|recorded| recorded.format_max = Format::SCALE);
-    cluster.wall_ahead = YEAR;
-    assert_time_is_the_wall_clock(&mut cluster);
-
-    cluster.wall_ahead = 0;
-    let began = pause(&mut cluster);
-    cluster.run((began + PAUSE * 8 / 7 + SECOND).saturating_sub(cluster.now));
-    assert_eq!(cluster.core.state.pause, None);
-    assert!(
-        !cluster
-            .proposed
-            .iter()
-            .any(|command| matches!(command, Command::CorrectClock { .. }))
     );
 }

@@ -153,10 +153,10 @@ fn a_missing_standby_is_explained() {
 #[test]
 fn a_node_with_an_older_format_is_explained_as_unfit() {
     let mut cluster = Cluster::new(|_| {});
-    cluster.core.state.format = Format(2);
+    cluster.core.state.format = Format::NEWEST;
     let incarnation = cluster.core.state.nodes[&GRA_2].incarnation;
     let report = NodeReport {
-        format_max: Format(1),
+        format_max: Format::PREVIOUS,
         peers_heard: cluster.report(GRA_2).peers_heard,
         ..NodeReport::empty(GRA_2, incarnation, 1_000_000)
     };
@@ -172,7 +172,11 @@ fn a_node_with_an_older_format_is_explained_as_unfit() {
         .clone();
     assert_eq!(
         unfit.unwrap(),
-        "gra-2 reads format 1 at most, and the cluster uses 2: upgrade it"
+        format!(
+            "gra-2 reads format {} at most, and the cluster uses {}: upgrade it",
+            Format::PREVIOUS.0,
+            Format::NEWEST.0
+        )
     );
     assert!(
         explanation

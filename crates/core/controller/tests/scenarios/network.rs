@@ -10,15 +10,11 @@ use twinsite_controller::{
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{NodeId, State};
 
-/// Partial failures. The default is a network that no node measures, as in an earlier version.
+/// Partial failures. The default is a network that no node measures.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     /// The node that probes through a router; `None` if no node measures the network.
     pub(crate) far_observer: Option<NodeId>,
-    /// Nodes of version 0.13, which measures no paths.
-    pub(crate) older: BTreeSet<NodeId>,
-    /// Nodes of version 0.14, which reports neither single ports nor traffic.
-    pub(crate) without_ports: BTreeSet<NodeId>,
     /// Hosts that no other host reaches.
     pub(crate) cut_off: BTreeSet<NodeId>,
     /// Ports that a host's firewall closes.
@@ -139,7 +135,6 @@ impl Network {
                     self.probe_host(ip, (me, host), &mut seen.observer);
                 }
             }
-            self.strip_for_older_releases(me, seen);
         }
     }
 
@@ -224,21 +219,6 @@ impl Network {
             seen.observer.silent_for = now.checked_sub(*self.silent_since.entry(me).or_insert(now));
         } else {
             self.silent_since.remove(&me);
-        }
-    }
-
-    fn strip_for_older_releases(&self, me: NodeId, seen: &mut FloatingIpView) {
-        let observer = &mut seen.observer;
-        if self.older.contains(&me) {
-            (seen.path, *observer, seen.last_traffic) = Default::default();
-            seen.last_routed_clients.clone_from(&seen.last_clients);
-        } else if self.without_ports.contains(&me) {
-            (
-                observer.ports,
-                observer.candidate_ports,
-                observer.silent_for,
-                seen.last_traffic,
-            ) = Default::default();
         }
     }
 }

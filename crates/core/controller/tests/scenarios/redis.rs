@@ -463,6 +463,7 @@ fn a_stale_primary_is_not_mistaken_for_a_handover() {
     cluster.commit(Command::Redis(RedisCommand::Begin {
         from,
         to: Some(GRA_1),
+        kind: twinsite_model::RedisSwitchKind::Ordinary,
         why,
     }));
     cluster.run_until("the end of it", |cluster| primary(cluster).is_some());

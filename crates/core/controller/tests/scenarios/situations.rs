@@ -112,20 +112,6 @@ situations! {
         => [Good, Unknown], STAYS, WARNING, ["node-degraded its probes"];
     witness_loses_packets: |c| { c.network.has_lossy_observer = true; }
         => [Good, Unknown], STAYS, WARNING, ["node-degraded its probes"];
-
-    // Reports of earlier releases.
-    all_of_format_13: |c| { c.network.older.extend(ALL); }
-        => [Good, Unknown], STAYS, READY, [];
-    standby_of_format_13: |c| { c.network.older.insert(SBG); break_path(c, GRA, LostRoute); }
-        => [Dead, Unknown], SHORT, CRITICAL, ["no-standby", "node-unable"];
-    observers_of_format_13: |c| { c.network.older.extend(ALL); c.network.cut_off.insert(GRA); }
-        => [Dead, Unknown], LONG, CRITICAL, [];
-    all_of_format_14: |c| { c.network.without_ports.extend(ALL); }
-        => [Good, Good], STAYS, READY, [];
-    witness_of_format_14: |c| { c.network.without_ports.extend(ALL); c.network.dropped.insert(GRA); }
-        => [Dead, Good], LONG, CRITICAL, ["no-standby", "node-unable"];
-    closed_port_with_format_14: |c| { c.network.without_ports.extend(ALL); c.network.closed.insert((GRA, 443)); }
-        => [Impaired, Good], LONG, CRITICAL, [];
 }
 
 fn check(

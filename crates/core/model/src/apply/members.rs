@@ -5,16 +5,14 @@ use super::HandlerResult;
 use super::refusal::Refusal;
 use crate::apply::Effect;
 use crate::certificates::{CertificateSerial, REASON_LENGTH_MAX, WITHDRAWN_MAX, Withdrawal};
-use crate::disabled_rules::DisabledRule;
 use crate::event::Event;
-use crate::format::Format;
 use crate::ids::NodeId;
 use crate::spec::{ClusterSpec, NodeSpec};
 use crate::state::{NodeIncarnation, State};
 use crate::time::WallTime;
 
 /// Returns a refusal if another member already has the id of a node being added.
-pub fn id_in_use(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
+fn id_in_use(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
     let member = known
         .node(node.id)
         .filter(|member| member.name != node.name)?;
@@ -104,52 +102,6 @@ impl State {
                 .values_mut()
                 .for_each(|account| account.is_key_exposed = true);
         }
-    }
-}
-
-impl State {
-    /// Whether the members allow a format. Only those count that have started. They must be a
-    /// majority of the voters, because a late member may have an older program, and stop.
-    pub fn members_read(&self, format: Format) -> bool {
-        let Some(spec) = &self.spec else { return false };
-        let reads = |node: &NodeSpec| {
-            self.nodes
-                .get(&node.id)
-                .map(|recorded| recorded.format_max >= format)
-        };
-        let voters = spec.nodes.iter().filter(|node| node.kind.votes());
-        let has_majority = 2 * voters.clone().filter_map(reads).count() > voters.count();
-        spec.nodes.iter().all(|node| {
-            reads(node).unwrap_or(format.begins_without_unstarted_members() && has_majority)
-        })
-    }
-
-    pub(super) fn raise_format(&mut self, format: Format) -> HandlerResult {
-        if format <= self.format {
-            return Ok((Effect::Unchanged, Vec::new()));
-        }
-
-        self.spec.as_ref().ok_or(Refusal::NoSpec)?;
-        let is_supported = self.members_read(format);
-        let is_supported = DisabledRule::FormatRaisedTooEarly.hook(is_supported, true);
-        if !is_supported {
-            return Err(Refusal::FormatUnsupported(format));
-        }
-
-        // Older formats record no outages, so the record begins now.
-        if !self.format.records_outages() && format.records_outages() {
-            self.outages.since = self.wall;
-        }
-        // A trial that began under an older format has its base only in the history.
-        if format.keeps_trial_through_changes() {
-            self.spec_before_trial = self.trial_base().cloned();
-        }
-        // Only a cluster that has just been founded still has the first format.
-        if self.format == Format::FIRST && format >= Format::ONE_SITE {
-            self.record_unstarted_upstreams();
-        }
-        self.format = format;
-        Ok((Effect::Done, vec![Event::FormatRaised(format)]))
     }
 
     /// Records that a member has started a new process. Only the recorded incarnation can be given

@@ -192,6 +192,7 @@ impl State {
             target_incarnation,
             overrides,
             detection,
+            is_attempt,
             ..
         } = &proposal.command
         else {
@@ -271,6 +272,7 @@ impl State {
             by: proposal.by.clone(),
             overrides: overrides.clone(),
             detection: *detection,
+            is_attempt: *is_attempt,
             fence: None,
             token: None,
             steps: vec![

@@ -278,16 +278,9 @@ mod tests {
     }
 
     #[test]
-    fn calls_need_a_routed_address_and_a_recent_format() {
+    fn calls_need_a_routed_address() {
         let mut cluster = Cluster::new();
         let (token, owner) = cluster.owner();
-        cluster.state.format = Format::FIRST;
-        assert!(matches!(
-            cluster.send(token, owner),
-            Err(Refusal::FormatTooNew(_))
-        ));
-
-        cluster.state.format = Format::NEWEST;
         cluster.state.spec = Some(Arc::new(samples::spec()));
         assert!(matches!(
             cluster.send(token, owner),

@@ -8,6 +8,7 @@ use crate::event::Event;
 use crate::ids::{Epoch, NodeId, PrimaryToken};
 use crate::redis::{
     REDIS_MOVES_MAX, RedisCommand, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisSwitch,
+    RedisSwitchKind,
 };
 use crate::state::State;
 use crate::time::WallTime;
@@ -26,9 +27,12 @@ impl State {
         command: &RedisCommand,
     ) -> HandlerResult {
         match command {
-            RedisCommand::Begin { from, to, why } => {
-                self.begin_redis_switch(now, by, *from, *to, why)
-            }
+            RedisCommand::Begin {
+                from,
+                to,
+                kind,
+                why,
+            } => self.begin_redis_switch(now, by, *from, *to, *kind, why),
             RedisCommand::Fence { token } => self.fence_redis(*token),
             RedisCommand::Appoint {
                 after,
@@ -85,6 +89,7 @@ impl State {
         by: &str,
         from: Option<PrimaryToken>,
         to: Option<NodeId>,
+        kind: RedisSwitchKind,
         why: &str,
     ) -> HandlerResult {
         self.check_redis_token(from)?;
@@ -97,6 +102,7 @@ impl State {
 
         let switch = RedisSwitch {
             to,
+            kind,
             why: why.to_owned(),
             by: by.to_owned(),
             since: now,
@@ -158,6 +164,7 @@ impl State {
                 token,
                 from: before.map(|before| before.node),
                 to: node,
+                kind: switch.kind,
                 why: switch.why,
                 by: switch.by,
                 began: switch.since,
@@ -204,6 +211,7 @@ impl State {
             let by = "recovery".to_owned();
             redis.switch = Some(RedisSwitch {
                 to: None,
+                kind: RedisSwitchKind::Ordinary,
                 why,
                 by,
                 since: self.wall,

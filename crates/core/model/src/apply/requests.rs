@@ -8,8 +8,9 @@
 
 use super::Admission;
 use super::refusal::Refusal;
-use crate::command::{Command, Proposal};
+use crate::command::Proposal;
 use crate::event::Event;
+use crate::format::Format;
 use crate::ids::Revision;
 use crate::request::{Precondition, RequestId, StateObject};
 use crate::spec::ClusterSpec;
@@ -58,25 +59,14 @@ impl State {
     /// it expects.
     ///
     /// The caller executes the command only for `Admission::New`.
-    pub(super) fn admit(&self, proposal: &Proposal) -> Result<Admission, Refusal> {
+    pub(super) fn admit(&self, format: Format, proposal: &Proposal) -> Result<Admission, Refusal> {
         if let Some(id) = &proposal.request
             && let Some(revision) = self.earlier_call(id)?
         {
             return Ok(Admission::Repeated(revision));
         }
 
-        let required = proposal.required_format();
-        // The first specification is exempt, because the format can only be raised once the members
-        // are known.
-        let is_first_spec =
-            self.spec.is_none() && matches!(proposal.command, Command::ApplySpec { .. });
-        // A command that raises the format may itself require the new format. Without this
-        // exemption, the cluster could never reach that format.
-        let raises_to_required =
-            matches!(proposal.command, Command::RaiseFormat { format } if format == required);
-        if required > self.format && !is_first_spec && !raises_to_required {
-            return Err(Refusal::FormatTooNew(required));
-        }
+        self.check_format(format, &proposal.command)?;
 
         if let Some(expected) = proposal.expected_revision
             && expected != self.revision

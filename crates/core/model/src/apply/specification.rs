@@ -3,18 +3,14 @@
 //! The *wanted* specification is the one last applied. The one *in force* differs from it while a
 //! change to a held address is postponed. An address may be held until its owner is fenced. The
 //! leader begins a move to fence the owner of such an address.
-//!
-//! Under an older format the older rules apply, because members with older programs must compute
-//! the same state.
 
 use super::HandlerResult;
 use super::refusal::Refusal;
 use crate::apply::Effect;
 use crate::event::Event;
-use crate::format::Format;
 use crate::ids::{FloatingIpName, NodeId, Revision};
 use crate::redis::RedisState;
-use crate::spec::{ClusterSpec, FloatingIpSpec, NODES_BEFORE_SCALE, NodeSpec, validate};
+use crate::spec::{ClusterSpec, FloatingIpSpec, NodeSpec, validate};
 use crate::state::failures::FailedOwners;
 use crate::state::shared_map::retain;
 use crate::state::ticket_keys::{self, TicketKey, TicketSecret};
@@ -57,10 +53,14 @@ impl State {
             self.check_spec_change(&former, spec)?;
         }
 
+        let is_founding = self.spec.is_none();
         self.remember_spec(by);
         // This change may remove the cause of earlier failures.
         self.forget_failed_owners();
         self.adopt_spec(revision, Arc::clone(spec));
+        if is_founding && self.format.records_unstarted_upstreams() {
+            self.record_unstarted_upstreams();
+        }
         Ok((Effect::Done, vec![Event::SpecApplied { by: by.to_owned() }]))
     }
 
@@ -410,24 +410,20 @@ impl State {
         }
 
         check_vote_is_kept(&known, node)?;
-        if !self.format.allows_many_nodes()
-            && spec.nodes.len() > known.nodes.len().max(NODES_BEFORE_SCALE)
-        {
-            return Err(Refusal::FormatTooNew(Format::SCALE));
-        }
+        self.format
+            .check_node_count(known.nodes.len(), spec.nodes.len())?;
 
         check_no_new_errors(&known, &spec)?;
         self.adopt_spec(revision, Arc::new(spec));
         Ok((Effect::Done, vec![Event::NodePut(node.id)]))
     }
 
-    /// Removes a node permanently. `by_node` marks the automatic cleanup after a forced recovery,
-    /// which skips validation because those nodes are lost in any case.
+    /// Removes a node permanently. The loss of a node is a fact, so its result is not validated.
     pub(super) fn retire_node(
         &mut self,
         revision: Revision,
         node: NodeId,
-        by_node: bool,
+        is_lost: bool,
     ) -> HandlerResult {
         if self.retired_nodes.contains(&node) {
             return Ok((Effect::Unchanged, Vec::new()));
@@ -436,7 +432,7 @@ impl State {
         let known = self.wanted_spec().cloned().ok_or(Refusal::NoSpec)?;
         let mut spec = ClusterSpec::clone(&known);
         spec.nodes.retain(|known| known.id != node);
-        if !by_node {
+        if !is_lost {
             // The node's Redis server and fixed entrance stay for its replacement.
             let checked = if self.format.removes_node_of_fixed_entrance() {
                 spec.without_orphans()

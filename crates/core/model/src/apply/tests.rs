@@ -7,6 +7,7 @@ mod clock;
 mod drills;
 mod dynamic;
 mod entrances;
+mod formats;
 mod journal;
 mod members;
 mod outages;
@@ -183,6 +184,7 @@ fn begin(kind: OperationKind, from: Option<Token>, target: u64) -> Command {
         target: NodeId(target),
         target_incarnation: Incarnation(target * 10),
         detection: Duration::ZERO,
+        is_attempt: false,
         overrides: Vec::new(),
     }
 }

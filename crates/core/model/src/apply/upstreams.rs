@@ -111,13 +111,10 @@ impl State {
         upstreams > 0 && self.unstarted.len() == upstreams
     }
 
-    /// Records the upstreams that are not healthy yet, as those that the operator still has to start.
+    /// Records the upstreams of a new cluster, which the operator still has to start.
     pub(super) fn record_unstarted_upstreams(&mut self) {
         let upstreams = self.spec.iter().flat_map(|spec| &spec.upstreams);
-        let names = upstreams.map(|upstream| upstream.name.clone());
-        self.unstarted = names
-            .filter(|name| matches!(self.verdict(name), Verdict::Unknown | Verdict::Unhealthy))
-            .collect();
+        self.unstarted = upstreams.map(|upstream| upstream.name.clone()).collect();
     }
 
     /// Starts the drain of an upstream or changes its deadline; `None` ends the drain. A new

@@ -4,7 +4,7 @@ use super::values::{node, text, token, wall};
 use crate::ids::Epoch;
 use crate::redis::{
     RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState,
-    RedisSwitch,
+    RedisSwitch, RedisSwitchKind,
 };
 use proptest::collection::vec_deque;
 use proptest::option::of;
@@ -31,12 +31,23 @@ fn redis_incarnation() -> impl Strategy<Value = RedisIncarnation> {
     any::<u64>().prop_map(RedisIncarnation)
 }
 
+fn switch_kind() -> impl Strategy<Value = RedisSwitchKind> {
+    prop_oneof![
+        Just(RedisSwitchKind::Ordinary),
+        Just(RedisSwitchKind::Takeover),
+        Just(RedisSwitchKind::Discard),
+    ]
+}
+
 pub(super) fn command() -> BoxedStrategy<RedisCommand> {
     prop_oneof![
-        (of(token()), of(node()), text()).prop_map(|(from, to, why)| RedisCommand::Begin {
-            from,
-            to,
-            why
+        (of(token()), of(node()), switch_kind(), text()).prop_map(|(from, to, kind, why)| {
+            RedisCommand::Begin {
+                from,
+                to,
+                kind,
+                why,
+            }
         }),
         token().prop_map(|token| RedisCommand::Fence { token }),
         (
@@ -83,29 +94,37 @@ pub(super) fn state() -> impl Strategy<Value = RedisState> {
             },
         );
 
-    let switch = (of(node()), text(), text(), wall(), any::<bool>()).prop_map(
-        |(to, why, by, since, fenced)| RedisSwitch {
+    let switch = (
+        of(node()),
+        switch_kind(),
+        text(),
+        text(),
+        wall(),
+        any::<bool>(),
+    )
+        .prop_map(|(to, kind, why, by, since, fenced)| RedisSwitch {
             to,
+            kind,
             why,
             by,
             since,
             fenced,
-        },
-    );
+        });
 
     let change = (
         token(),
         of(node()),
         node(),
-        (text(), text()),
+        (switch_kind(), text(), text()),
         (wall(), wall()),
         of(loss()),
     )
         .prop_map(
-            |(token, from, to, (why, by), (began, ended), loss)| RedisMove {
+            |(token, from, to, (kind, why, by), (began, ended), loss)| RedisMove {
                 token,
                 from,
                 to,
+                kind,
                 why,
                 by,
                 began,

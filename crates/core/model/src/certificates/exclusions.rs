@@ -2,7 +2,6 @@
 
 use crate::certificates::{CertificateSerial, Withdrawal};
 use crate::ids::{NodeId, NodeName};
-use crate::released_text::PeerRefusal;
 use crate::state::State;
 use std::collections::BTreeMap;
 
@@ -26,12 +25,12 @@ pub struct Credential {
 /// The reason for which a certificate is no longer accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Exclusion {
-    #[error("certificate {serial} {} by {by}", PeerRefusal::CertificateWithdrawn.words())]
+    #[error("certificate {serial} was withdrawn by {by}")]
     Withdrawn {
         serial: CertificateSerial,
         by: String,
     },
-    #[error("node {0} {words} from the cluster", words = PeerRefusal::NodeRemoved.words())]
+    #[error("node {0} was removed from the cluster")]
     Removed(NodeId),
 }
 

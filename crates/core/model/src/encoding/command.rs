@@ -37,7 +37,14 @@ pub(super) fn write(command: &Command) -> Wire {
         Command::PutNode { node } => Wire::PutNode(wire::PutNode {
             node: Some(spec::write_node(node)),
         }),
-        Command::RetireNode { node } => Wire::RetireNode(wire::RetireNode { node: node.0 }),
+        Command::RetireNode { node } => Wire::RetireNode(wire::RetireNode {
+            node: node.0,
+            is_lost: false,
+        }),
+        Command::RetireLostNode { node } => Wire::RetireNode(wire::RetireNode {
+            node: node.0,
+            is_lost: true,
+        }),
         Command::RaiseFormat { format } => {
             Wire::RaiseFormat(wire::RaiseFormat { format: format.0 })
         }
@@ -74,6 +81,7 @@ pub(super) fn write(command: &Command) -> Wire {
             target_incarnation,
             overrides,
             detection,
+            is_attempt,
         } => Wire::BeginOperation(wire::BeginOperation {
             ip: write_name(ip),
             kind: kind.write(),
@@ -84,6 +92,7 @@ pub(super) fn write(command: &Command) -> Wire {
             target_incarnation: target_incarnation.0,
             overrides: write_choices(overrides),
             detection_ns: write_nanos(*detection),
+            is_attempt: *is_attempt,
         }),
         Command::StartStep {
             ip,
@@ -337,6 +346,9 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         Wire::PutNode(c) => Command::PutNode {
             node: spec::read_node(&required(c.node, "node")?)?,
         },
+        Wire::RetireNode(c) if c.is_lost => Command::RetireLostNode {
+            node: NodeId(c.node),
+        },
         Wire::RetireNode(c) => Command::RetireNode {
             node: NodeId(c.node),
         },
@@ -371,6 +383,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             target_incarnation: Incarnation(c.target_incarnation),
             overrides: read_choices(&c.overrides, "overrides")?,
             detection: read_nanos(c.detection_ns),
+            is_attempt: c.is_attempt,
         },
         Wire::StartStep(c) => Command::StartStep {
             ip: read_name(c.ip, "ip")?,
@@ -546,7 +559,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             }
         }
         Wire::WithdrawCertificate(c) => certificate::read_command(c)?,
-        Wire::BeginRedisSwitch(c) => Command::Redis(redis::read_begin(c)),
+        Wire::BeginRedisSwitch(c) => Command::Redis(redis::read_begin(c)?),
         Wire::FenceRedis(c) => Command::Redis(redis::read_fence(c)?),
         Wire::AppointRedis(c) => Command::Redis(redis::read_appoint(c)?),
         Wire::SetRedisMode(c) => Command::Redis(redis::read_mode(c)?),

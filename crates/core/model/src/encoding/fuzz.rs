@@ -17,7 +17,7 @@ proptest! {
     #[test]
     fn fuzz_log_entry(bytes in inputs()) {
         if let Ok(proposal) = decode_proposal(&bytes) {
-            prop_assert_eq!(decode_proposal(&encode_proposal(&proposal)), Ok(proposal));
+            prop_assert_eq!(decode_proposal(&encode_proposal(&proposal, crate::Format::NEWEST)), Ok(proposal));
         }
     }
 

@@ -1,53 +1,86 @@
 //! The exact bytes of each format: `golden/v1/*.bin` and so on. `golden/README.md` explains how to
 //! add files.
 //!
-//! A *golden file* holds a sample as the first program of its format wrote it. Later programs must
-//! write and read the same bytes, because versions mix during an upgrade.
+//! A *golden file* holds a sample as the first program that knew it wrote it. Every later program
+//! must read it. It must also write the same message, because versions mix during an upgrade.
 
 mod names;
 
-use super::{
-    decode_proposal, decode_proposal_as, decode_state, decode_state_as, encode_proposal,
-    encode_state,
-};
+use super::{decode_entry, decode_state, decode_state_as, encode_proposal, encode_state};
 use crate::format::Format;
 use crate::samples;
 use crate::state::State;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+
+/// The length of the header, which names the format.
+const HEADER: usize = 4;
 
 fn directory(format: Format) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/v{}", format.0))
 }
 
-/// Returns the bytes of a golden file. Creates a missing file if `TWINSITE_ADD_GOLDEN` is set, but
-/// never changes an existing one.
-fn golden(format: Format, name: &str, written_now: &[u8]) -> Vec<u8> {
-    let path = directory(format).join(format!("{name}.bin"));
-    if !path.exists() && std::env::var_os("TWINSITE_ADD_GOLDEN").is_some() {
-        fs::create_dir_all(directory(format)).unwrap();
-        fs::write(&path, written_now).unwrap();
+/// Returns the format and the bytes of each golden file, by the name of its sample.
+fn golden_files() -> BTreeMap<String, (Format, Vec<u8>)> {
+    let mut files = BTreeMap::new();
+    for format in (Format::FIRST.0..=Format::NEWEST.0).map(Format) {
+        for entry in fs::read_dir(directory(format)).unwrap() {
+            let path = entry.unwrap().path();
+            let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
+            let known = files.insert(name, (format, fs::read(&path).unwrap()));
+            assert_eq!(known, None, "{}", path.display());
+        }
     }
-    fs::read(&path)
-        .unwrap_or_else(|error| panic!("{}: {error}; see golden/README.md", path.display()))
+    files
+}
+
+/// Whether a golden file has the former name of a key, which this program only reads.
+fn has_former_key(bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    let former = [r#""server":"ns"#, r#""authorities":"/"#, r#""patience":"#];
+    former.iter().any(|key| text.contains(key))
 }
 
 #[test]
-fn every_command_is_written_and_read_as_in_the_golden_files() {
+fn every_sample_has_a_golden_file_and_every_file_a_sample() {
+    let proposals = samples::proposals().into_iter();
+    let proposals = proposals.map(|(name, it)| (name, encode_proposal(&it, Format::NEWEST)));
+    let states = states().into_iter();
+    let states = states.map(|(name, state)| (name, encode_state(&state)));
+    let samples: BTreeMap<_, _> = proposals.chain(states).collect();
+
+    if std::env::var_os("TWINSITE_ADD_GOLDEN").is_some() {
+        let folder = directory(Format::NEWEST);
+        fs::create_dir_all(&folder).unwrap();
+        let known = golden_files();
+        for (name, bytes) in samples.iter().filter(|(it, _)| !known.contains_key(**it)) {
+            fs::write(folder.join(format!("{name}.bin")), bytes).unwrap();
+        }
+    }
+
+    let files: Vec<_> = golden_files().into_keys().collect();
+    let names: Vec<_> = samples.into_keys().collect();
+    assert_eq!(files, names, "see golden/README.md");
+}
+
+#[test]
+fn every_command_is_read_and_written_as_in_the_golden_files() {
+    let files = golden_files();
     for (name, proposal) in samples::proposals() {
-        let bytes = encode_proposal(&proposal);
-        let format = proposal.required_format();
-        let kept = golden(format, name, &bytes);
+        let (format, kept) = &files[name];
+        let written = encode_proposal(&proposal, Format::PREVIOUS.max(*format));
         assert!(
-            kept == bytes,
+            kept[HEADER..] == written[HEADER..] || has_former_key(kept),
             "{name}: this program writes other bytes than the format's first one did"
         );
-        assert_eq!(decode_proposal(&kept), Ok(proposal), "{name}");
+
+        let read = decode_entry(kept, Format::NEWEST);
+        assert_eq!(read, Ok((*format, proposal)), "{name}");
     }
 }
 
-/// Returns each sample state with the name of its golden file. The file is `golden/vN/NAME.bin`,
-/// where N is the state's own format.
+/// Returns each sample state with the name of its golden file.
 ///
 /// The first sample fills the fields of the first format. Most others add data of a later format.
 fn states() -> Vec<(&'static str, State)> {
@@ -90,77 +123,60 @@ fn states() -> Vec<(&'static str, State)> {
             samples::state_with_application_site(),
         ),
         ("state-unstarted", samples::state_with_unstarted_upstream()),
+        ("state-kinds", samples::kinds::state()),
     ]
 }
 
 #[test]
-fn the_state_is_written_and_read_as_in_the_golden_files() {
+fn the_state_is_read_and_written_as_in_the_golden_files() {
+    let files = golden_files();
     for (name, state) in states() {
-        let bytes = encode_state(&state);
-        let kept = golden(state.format, name, &bytes);
+        let (_, kept) = &files[name];
         assert!(
-            kept == bytes,
+            *kept == encode_state(&state) || has_former_key(kept),
             "{name}: this program writes other bytes than the format's first one did"
         );
-        assert_eq!(decode_state(&kept), Ok(state), "{name}");
+        assert_eq!(decode_state(kept), Ok(state), "{name}");
     }
 }
 
 #[test]
-fn no_golden_file_is_left_without_a_test() {
-    for format in (Format::FIRST.0..=Format::NEWEST.0).map(Format) {
-        let proposals = samples::proposals().into_iter();
-        let of_format = proposals.filter(|(_, proposal)| proposal.required_format() == format);
-        let mut known: Vec<_> = of_format.map(|(name, _)| format!("{name}.bin")).collect();
-        let states = states()
-            .into_iter()
-            .filter(|(_, state)| state.format == format);
-        known.extend(states.map(|(name, _)| format!("{name}.bin")));
-        known.sort();
+fn the_previous_release_stops_at_the_newest_format_and_reads_the_rest() {
+    for (name, proposal) in samples::proposals() {
+        let written = encode_proposal(&proposal, Format::PREVIOUS);
+        let read = decode_entry(&written, Format::PREVIOUS);
+        let must_stop = proposal.command.required_format() == Format::NEWEST;
+        let stops = read.map(drop).map_err(|error| error.needs_newer_version());
+        assert_eq!(stops, if must_stop { Err(true) } else { Ok(()) }, "{name}");
+    }
 
-        let mut found: Vec<_> = fs::read_dir(directory(format))
-            .unwrap()
-            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-            .collect();
-        found.sort();
-        assert_eq!(found, known, "format {}", format.0);
+    for (name, state) in states() {
+        let read = decode_state_as(&encode_state(&state), Format::PREVIOUS);
+        if state.format < Format::NEWEST {
+            assert_eq!(read, Ok(state), "{name}");
+        } else {
+            assert!(read.unwrap_err().needs_newer_version(), "{name}");
+        }
     }
 }
 
-/// An older program rejects all data of later formats, and reads the rest.
+/// A new command must not enter the log of a cluster that still has the previous format.
 #[test]
-fn an_older_program_reads_only_its_own_formats() {
-    for known in (Format::FIRST.0..Format::NEWEST.0).map(Format) {
-        for (name, proposal) in samples::proposals() {
-            let read = decode_proposal_as(&encode_proposal(&proposal), known);
-            if proposal.required_format() <= known {
-                assert_eq!(read, Ok(proposal), "{name}");
-            } else {
-                assert!(read.unwrap_err().needs_newer_version(), "{name}");
-            }
-        }
-
-        for (name, state) in states() {
-            let read = decode_state_as(&encode_state(&state), known);
-            if state.format <= known {
-                assert_eq!(read, Ok(state), "{name}");
-            } else {
-                assert!(read.unwrap_err().needs_newer_version(), "{name}");
-            }
-        }
+fn a_new_command_requires_the_newest_format() {
+    let files = golden_files();
+    let has_older_form = samples::kinds::commands().map(|(name, _)| name);
+    for (name, proposal) in samples::proposals() {
+        let is_new = files[name].0 == Format::NEWEST && !has_older_form.contains(&name);
+        let requires_newest = proposal.command.required_format() == Format::NEWEST;
+        assert_eq!(requires_newest, is_new, "{name}");
     }
 }
 
 #[test]
 fn the_version_names_the_newest_format() {
     assert_eq!(
-        env!("CARGO_PKG_VERSION_MINOR"),
-        Format::NEWEST.0.to_string(),
+        Format::of_version(env!("CARGO_PKG_VERSION")),
+        Some(Format::NEWEST),
         "raise the version in Cargo.toml"
-    );
-    let row = format!("| {} | {} |", env!("CARGO_PKG_VERSION"), Format::NEWEST.0);
-    assert!(
-        include_str!("../../../../../docs/guides/upgrade.md").contains(&row),
-        "add `{row}` to docs/guides/upgrade.md"
     );
 }

@@ -45,6 +45,7 @@ pub(super) fn write(operation: &Operation) -> wire::SnapshotOperation {
         by: operation.by.clone(),
         overrides: write_choices(&operation.overrides),
         detection_ns: write_nanos(operation.detection),
+        is_attempt: operation.is_attempt,
         fence: operation.fence.map_or(0, WireEnum::write),
         token: operation.token.map(write_token),
         steps: operation.steps.iter().map(write_step).collect(),
@@ -66,6 +67,7 @@ pub(super) fn read(operation: wire::SnapshotOperation) -> Result<Operation, Deco
         by: operation.by,
         overrides: read_choices(&operation.overrides, "overrides")?,
         detection: read_nanos(operation.detection_ns),
+        is_attempt: operation.is_attempt,
         fence: Fence::read(operation.fence)?,
         token: operation.token.map(read_token),
         steps: operation

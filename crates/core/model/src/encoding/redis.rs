@@ -6,15 +6,21 @@ use super::{DecodeError, wire};
 use crate::ids::{Epoch, NodeId};
 use crate::redis::{
     RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState,
-    RedisSwitch,
+    RedisSwitch, RedisSwitchKind,
 };
 use crate::time::WallTime;
 
 pub(super) fn write_command(command: &RedisCommand) -> Wire {
     match command {
-        RedisCommand::Begin { from, to, why } => Wire::BeginRedisSwitch(wire::BeginRedisSwitch {
+        RedisCommand::Begin {
+            from,
+            to,
+            kind,
+            why,
+        } => Wire::BeginRedisSwitch(wire::BeginRedisSwitch {
             from: from.map(write_token),
             to: to.map(|to| to.0),
+            kind: write_kind(*kind),
             why: why.clone(),
         }),
         RedisCommand::Fence { token } => Wire::FenceRedis(wire::FenceRedis {
@@ -42,12 +48,13 @@ pub(super) fn write_command(command: &RedisCommand) -> Wire {
     }
 }
 
-pub(super) fn read_begin(c: wire::BeginRedisSwitch) -> RedisCommand {
-    RedisCommand::Begin {
+pub(super) fn read_begin(c: wire::BeginRedisSwitch) -> Result<RedisCommand, DecodeError> {
+    Ok(RedisCommand::Begin {
         from: c.from.map(read_token),
         to: c.to.map(NodeId),
+        kind: read_kind(c.kind)?,
         why: c.why,
-    }
+    })
 }
 
 pub(super) fn read_fence(c: wire::FenceRedis) -> Result<RedisCommand, DecodeError> {
@@ -73,6 +80,24 @@ pub(super) fn read_mode(c: wire::SetRedisMode) -> Result<RedisCommand, DecodeErr
         token: required_token(c.token)?,
         mode,
     })
+}
+
+fn write_kind(kind: RedisSwitchKind) -> i32 {
+    let kind = match kind {
+        RedisSwitchKind::Ordinary => wire::LogRedisSwitchKind::Unspecified,
+        RedisSwitchKind::Takeover => wire::LogRedisSwitchKind::Takeover,
+        RedisSwitchKind::Discard => wire::LogRedisSwitchKind::Discard,
+    };
+    kind.into()
+}
+
+fn read_kind(number: i32) -> Result<RedisSwitchKind, DecodeError> {
+    match wire::LogRedisSwitchKind::try_from(number) {
+        Ok(wire::LogRedisSwitchKind::Unspecified) => Ok(RedisSwitchKind::Ordinary),
+        Ok(wire::LogRedisSwitchKind::Takeover) => Ok(RedisSwitchKind::Takeover),
+        Ok(wire::LogRedisSwitchKind::Discard) => Ok(RedisSwitchKind::Discard),
+        Err(_) => Err(DecodeError::newer(format!("RedisSwitchKind {number}"))),
+    }
 }
 
 fn write_loss(loss: RedisLoss) -> wire::LogRedisLoss {
@@ -113,6 +138,7 @@ pub(super) fn write(state: &RedisState) -> Option<wire::SnapshotRedis> {
             .as_ref()
             .map(|switch| wire::SnapshotRedisSwitch {
                 to: switch.to.map(|to| to.0),
+                kind: write_kind(switch.kind),
                 why: switch.why.clone(),
                 by: switch.by.clone(),
                 since_ms: switch.since.0,
@@ -134,18 +160,21 @@ pub(super) fn read(state: wire::SnapshotRedis) -> Result<RedisState, DecodeError
         })
     };
 
-    let switch = |switch: wire::SnapshotRedisSwitch| RedisSwitch {
-        to: switch.to.map(NodeId),
-        why: switch.why,
-        by: switch.by,
-        since: WallTime(switch.since_ms),
-        fenced: switch.fenced,
+    let switch = |switch: wire::SnapshotRedisSwitch| {
+        Ok::<_, DecodeError>(RedisSwitch {
+            to: switch.to.map(NodeId),
+            kind: read_kind(switch.kind)?,
+            why: switch.why,
+            by: switch.by,
+            since: WallTime(switch.since_ms),
+            fenced: switch.fenced,
+        })
     };
 
     Ok(RedisState {
         epoch: Epoch(state.epoch),
         primary: state.primary.map(primary).transpose()?,
-        switch: state.switch.map(switch),
+        switch: state.switch.map(switch).transpose()?,
         moves: state
             .moves
             .into_iter()
@@ -159,6 +188,7 @@ fn write_move(change: &RedisMove) -> wire::SnapshotRedisMove {
         token: Some(write_token(change.token)),
         from: change.from.map(|from| from.0),
         to: change.to.0,
+        kind: write_kind(change.kind),
         why: change.why.clone(),
         by: change.by.clone(),
         began_ms: change.began.0,
@@ -172,6 +202,7 @@ fn read_move(change: wire::SnapshotRedisMove) -> Result<RedisMove, DecodeError> 
         token: required_token(change.token)?,
         from: change.from.map(NodeId),
         to: NodeId(change.to),
+        kind: read_kind(change.kind)?,
         why: change.why,
         by: change.by,
         began: WallTime(change.began_ms),

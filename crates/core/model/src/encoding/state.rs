@@ -128,160 +128,12 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
     }
 }
 
-/// Rejects a snapshot with data that its own format cannot hold.
-///
-/// Each check names the format that introduced the data. The state gains such data only once the
-/// cluster uses that format, so an older snapshot with it is invalid. The contents of the embedded
-/// specifications and moves are not checked.
-fn check_fits_format(state: &wire::Snapshot, format: Format) -> Result<(), DecodeError> {
-    if format < Format::PROVIDER_CALLS
-        && state
-            .floating_ips
-            .iter()
-            .any(|ip| ip.errands > 0 || ip.errand.is_some())
-    {
-        return Err(DecodeError::invalid("errands", "this format has none"));
-    }
-
-    if format < Format::DRILLS && (state.drill.is_some() || !state.drills.is_empty()) {
-        return Err(DecodeError::invalid("drills", "this format has none"));
-    }
-    if format < Format::PLACES && state.pins.iter().any(|pin| pin.placed.is_some()) {
-        return Err(DecodeError::invalid(
-            "pins",
-            "this format has no placement times",
-        ));
-    }
-
-    if format < Format::EDGE && !(state.ticket_keys.is_empty() && state.earlier_specs.is_empty()) {
-        return Err(DecodeError::invalid(
-            "ticket_keys",
-            "this format has neither ticket keys nor earlier specifications",
-        ));
-    }
-    if format < Format::REDIS && state.redis.is_some() {
-        return Err(DecodeError::invalid("redis", "this format has none"));
-    }
-
-    if format < Format::AVAILABILITY && has_availability_data(state) {
-        return Err(DecodeError::invalid(
-            "pending_spec",
-            "this format has neither pending specifications, failed owners nor lost incarnations",
-        ));
-    }
-    if format < Format::AVAILABILITY && !state.withdrawn_certificates.is_empty() {
-        return Err(DecodeError::invalid(
-            "withdrawn_certificates",
-            "this format has none",
-        ));
-    }
-
-    if format < Format::WEB && !(state.acme_json.is_empty() && state.resolved.is_empty()) {
-        return Err(DecodeError::invalid(
-            "acme",
-            "this format has neither automatic HTTPS nor dynamic upstreams",
-        ));
-    }
-
-    let has_digests = state
-        .requests
-        .iter()
-        .any(|request| !request.digest.is_empty());
-    if format < Format::API && (has_digests || !state.object_revisions.is_empty()) {
-        return Err(DecodeError::invalid(
-            "object_revisions",
-            "this format has neither these nor digests of calls",
-        ));
-    }
-
-    if format < Format::FOUNDING && state.clock_corrections > 0 {
-        return Err(DecodeError::invalid(
-            "clock_corrections",
-            "this format has none",
-        ));
-    }
-    if format < Format::RECORDS && !state.retired_names.is_empty() {
-        return Err(DecodeError::invalid(
-            "retired_names",
-            "this format has none",
-        ));
-    }
-
-    let has_outages = state.outages_since_ms > 0 || !state.outages.is_empty();
-    if format < Format::EXCLUSIONS && (has_outages || state.trial.is_some()) {
-        return Err(DecodeError::invalid(
-            "outages",
-            "this format has neither outages nor trials",
-        ));
-    }
-
-    if format < Format::ROUTE_OUTAGES && !state.writers.is_empty() {
-        return Err(DecodeError::invalid("writers", "this format has none"));
-    }
-
-    if format < Format::MOVE_RESULTS && !state.former_public_addresses.is_empty() {
-        return Err(DecodeError::invalid(
-            "former_public_addresses",
-            "this format has none",
-        ));
-    }
-
-    let has_application = state.application_site.is_some() || !state.application_moves.is_empty();
-    if format < Format::ONE_SITE && has_application {
-        return Err(DecodeError::invalid(
-            "application_site",
-            "this format has none",
-        ));
-    }
-
-    if format < Format::ONE_SITE && !state.unstarted.is_empty() {
-        return Err(DecodeError::invalid("unstarted", "this format has none"));
-    }
-
-    let has_route_outage = state.outages.iter().any(|outage| outage.route.is_some());
-    let has_newer_trial = state.spec_before_trial.is_some()
-        || state.trial.as_ref().is_some_and(|it| it.needs_confirmation);
-    if format < Format::ROUTE_OUTAGES && (has_route_outage || has_newer_trial) {
-        return Err(DecodeError::invalid(
-            "outages",
-            "this format has no outages of routes, and its trials have no base or confirmation",
-        ));
-    }
-
-    if format < Format::EXCLUSIONS && state.floating_ips.iter().any(|ip| ip.closure.is_some()) {
-        return Err(DecodeError::invalid(
-            "closure",
-            "this format has no second entrances",
-        ));
-    }
-
-    let mut closures = state
-        .floating_ips
-        .iter()
-        .filter_map(|ip| ip.closure.as_ref());
-    if format < Format::ROUTE_OUTAGES && closures.any(|closure| closure.keeps_connections) {
-        return Err(DecodeError::invalid(
-            "closure",
-            "in this format, a closure keeps no connections",
-        ));
-    }
-
-    let has_results = |ip: &wire::SnapshotFloatingIp| !ip.move_results.is_empty();
-    if format < Format::MOVE_RESULTS && state.floating_ips.iter().any(has_results) {
-        return Err(DecodeError::invalid("move_results", "this format has none"));
-    }
-
-    Ok(())
-}
-
-/// Rebuilds the state from a snapshot. Rejects a format after `newest`, and data that the
-/// snapshot's format cannot hold.
+/// Rebuilds the state from a snapshot. Rejects a format after `newest`.
 pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, DecodeError> {
     let format = Format(state.format);
     if format > newest {
         return Err(DecodeError::newer(format!("format {}", format.0)));
     }
-    check_fits_format(&state, format)?;
 
     let outages = state
         .outages
@@ -414,16 +266,6 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         decoded.set_spec(written);
     }
     Ok(decoded)
-}
-
-fn has_availability_data(state: &wire::Snapshot) -> bool {
-    state.pending_spec.is_some()
-        || state.spec_settled > 0
-        || !state.lost_lives.is_empty()
-        || state
-            .floating_ips
-            .iter()
-            .any(|ip| ip.failed_owners.is_some())
 }
 
 /// Reads a list that represents a map. Keys must be sorted and unique.

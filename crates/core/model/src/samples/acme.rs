@@ -203,7 +203,7 @@ pub(crate) fn state_with_acme() -> State {
     };
     let resolved = BTreeMap::from([(spec().upstreams[0].name.clone(), addresses())]);
     let mut state = State {
-        format: Format::WEB,
+        format: Format(11),
         acme,
         resolved,
         ..state_with_redis()

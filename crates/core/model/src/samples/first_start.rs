@@ -6,7 +6,7 @@ use crate::{Command, Format, State};
 
 pub(crate) fn state_with_unstarted_upstream() -> State {
     let mut state = state_with_move_results();
-    state.format = Format::ONE_SITE;
+    state.format = Format(20);
     state.unstarted.insert("sbg-meet-1".parse().unwrap());
     state
 }

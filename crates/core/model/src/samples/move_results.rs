@@ -14,7 +14,7 @@ const FAILURE: &str = "waited in vain for the provider to route the address to s
 
 pub(crate) fn state_with_move_results() -> State {
     let mut state = state_with_writer();
-    state.format = Format::MOVE_RESULTS;
+    state.format = Format(19);
     state.former_public_addresses = vec![[192, 0, 2, 9].into()];
 
     let passed = MoveResult {
@@ -89,6 +89,7 @@ pub(crate) fn commands_of_format_19() -> [(&'static str, Command); 14] {
         target_incarnation: Incarnation(1),
         overrides: Vec::new(),
         detection: Duration::ZERO,
+        is_attempt: false,
     };
 
     let mut with_media = spec();

@@ -12,7 +12,7 @@ pub(crate) fn spec_with_one_site() -> ClusterSpec {
 
 pub(crate) fn state_with_application_site() -> State {
     let mut state = state_with_move_results();
-    state.format = Format::ONE_SITE;
+    state.format = Format(20);
     state.application_site = Some("sbg".parse().unwrap());
     state.application_moves.push_back(ApplicationMove {
         at: WallTime(3_000),

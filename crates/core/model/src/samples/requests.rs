@@ -53,7 +53,7 @@ pub(crate) fn conditional_proposal() -> Proposal {
 
 pub(crate) fn state_with_object_revisions() -> State {
     let mut state = State {
-        format: Format::API,
+        format: Format(12),
         object_revisions: objects().into_iter().collect(),
         ..state_with_acme()
     };
@@ -63,7 +63,7 @@ pub(crate) fn state_with_object_revisions() -> State {
 
 pub(crate) fn state_of_format_13() -> State {
     State {
-        format: Format::SCALE,
+        format: Format(13),
         ..state_with_object_revisions()
     }
 }
@@ -71,7 +71,7 @@ pub(crate) fn state_of_format_13() -> State {
 /// A state whose time was corrected twice.
 pub(crate) fn state_with_corrected_clock() -> State {
     State {
-        format: Format::FOUNDING,
+        format: Format(14),
         clock_corrections: 2,
         ..state_of_format_13()
     }
@@ -80,7 +80,7 @@ pub(crate) fn state_with_corrected_clock() -> State {
 /// A state with the name of a removed node, and a move whose detection took time.
 pub(crate) fn state_with_records() -> State {
     let mut state = State {
-        format: Format::RECORDS,
+        format: Format(16),
         ..state_with_corrected_clock()
     };
     state
@@ -90,10 +90,10 @@ pub(crate) fn state_with_records() -> State {
     state
 }
 
-/// A state after a withdrawal in [`Format::EXCLUSIONS`].
+/// A state after a withdrawal in format 17.
 pub(crate) fn state_with_exposed_account() -> State {
     let mut state = State {
-        format: Format::EXCLUSIONS,
+        format: Format(17),
         ..state_with_records()
     };
     assert!(!state.acme.accounts.is_empty());
@@ -105,7 +105,7 @@ pub(crate) fn state_with_exposed_account() -> State {
     state
 }
 
-/// The commands that [`Format::RECORDS`] added.
+/// The commands that format 16 added.
 pub(crate) fn commands_of_format_16() -> [(&'static str, Command); 2] {
     let mut spec = spec();
     spec.media.enabled = false;
@@ -123,6 +123,7 @@ pub(crate) fn commands_of_format_16() -> [(&'static str, Command); 2] {
         target_incarnation: Incarnation(30),
         overrides: Vec::new(),
         detection: Duration::from_millis(3_104),
+        is_attempt: false,
     };
 
     [
@@ -147,6 +148,7 @@ pub(crate) fn switchover_with_close() -> Command {
         target_incarnation: Incarnation(30),
         overrides: Vec::new(),
         detection: Duration::ZERO,
+        is_attempt: false,
     }
 }
 
@@ -322,7 +324,7 @@ fn route_outages() -> Vec<Outage> {
 /// A state with outages of routes, and a trial that awaits its confirmation.
 pub(crate) fn state_with_route_outages() -> State {
     let mut state = state_with_outages();
-    state.format = Format::ROUTE_OUTAGES;
+    state.format = Format(18);
     state.outages.entries = Arc::new(route_outages().into());
     state.spec_before_trial = Some(Arc::new(spec()));
 

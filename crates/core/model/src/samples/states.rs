@@ -62,6 +62,7 @@ fn operation(id: u64, ended: Option<Outcome>) -> Operation {
         target_incarnation: Incarnation(33),
         by: "anna".to_owned(),
         detection: Duration::ZERO,
+        is_attempt: false,
         overrides: vec![SafetyRule::BreakerClosed],
         fence: ended.map(|_| Fence::Released),
         token: ended.map(|_| Token::new(2, 7)),
@@ -197,6 +198,7 @@ pub(crate) fn state_with_redis() -> State {
 
     let switch = RedisSwitch {
         to: Some(NodeId(3)),
+        kind: crate::RedisSwitchKind::Ordinary,
         why: "asked by anna".to_owned(),
         by: "operator anna".to_owned(),
         since: at(900),
@@ -207,6 +209,7 @@ pub(crate) fn state_with_redis() -> State {
         token: Token::new(2, 4),
         from: Some(NodeId(3)),
         to: NodeId(1),
+        kind: crate::RedisSwitchKind::Ordinary,
         why: "sbg-1 is silent".to_owned(),
         by: "controller".to_owned(),
         began: at(50),
@@ -226,7 +229,7 @@ pub(crate) fn state_with_redis() -> State {
             moves: VecDeque::from([earlier]),
         },
         ..State {
-            format: Format::REDIS,
+            format: Format(8),
             ..state_with_edge()
         }
     }
@@ -236,7 +239,7 @@ pub(crate) fn state_with_redis() -> State {
 /// that has them.
 pub(crate) fn state_with_pending_spec() -> State {
     let mut state = State {
-        format: Format::AVAILABILITY,
+        format: Format(9),
         ..state_with_redis()
     };
     let mut wanted = spec_with_redis();
@@ -274,7 +277,7 @@ pub(crate) fn state_with_withdrawn_certificate() -> State {
     State {
         withdrawn_certificates: BTreeMap::from([("a3f00b1".parse().unwrap(), withdrawal)]),
         ..State {
-            format: Format::AVAILABILITY,
+            format: Format(9),
             ..state_with_redis()
         }
     }
@@ -284,7 +287,7 @@ pub(crate) fn state_with_withdrawn_certificate() -> State {
 /// them.
 pub(crate) fn state_with_edge() -> State {
     let mut state = State {
-        format: Format::EDGE,
+        format: Format(6),
         ..rich_state()
     };
     state.spec = Some(Arc::new(spec_with_edge()));
@@ -308,7 +311,7 @@ pub(crate) fn state_with_media() -> State {
     State {
         spec: Some(Arc::new(spec_with_media())),
         ..State {
-            format: Format::TWO_SITES,
+            format: Format(7),
             ..state_with_edge()
         }
     }
@@ -317,7 +320,7 @@ pub(crate) fn state_with_media() -> State {
 /// A state whose rooms record their placement revision, in the first format that has it.
 pub(crate) fn state_with_places() -> State {
     let mut state = State {
-        format: Format::PLACES,
+        format: Format(4),
         ..rich_state()
     };
     change_all(&mut state.sessions.pins, |pin| {
@@ -330,7 +333,7 @@ pub(crate) fn state_with_places() -> State {
 /// has been asked to stop, and the specification has a time window that blocks drills.
 pub(crate) fn state_with_drill() -> State {
     let mut state = State {
-        format: Format::DRILLS,
+        format: Format(3),
         ..rich_state()
     };
     state.spec = Some(Arc::new(spec_with_windows()));
@@ -364,7 +367,7 @@ pub(crate) fn state_with_drill() -> State {
 /// A state with a provider call in progress, in the first format that has them.
 pub(crate) fn state_with_provider_call() -> State {
     let mut state = State {
-        format: Format::PROVIDER_CALLS,
+        format: Format(2),
         ..rich_state()
     };
     let mut spec = spec();

@@ -154,10 +154,6 @@ impl DnsProviderKind {
             Self::Rfc2136 => "rfc2136",
         }
     }
-
-    pub(super) const fn is_of_format_19(self) -> bool {
-        !matches!(self, Self::Ovh | Self::Exec)
-    }
 }
 
 impl Default for AcmeSpec {

@@ -17,33 +17,10 @@ pub struct Change {
     pub after: Option<String>,
 }
 
-/// The ends of the paths that are stored under a former name, each with its present form.
-const RENAMED_KEYS: [(&str, &str); 3] = [
-    ("redis.patience", "redis.timeout"),
-    ("tls.authorities", "tls.ca_file"),
-    (").server", ").provider_server"),
-];
-
-impl Change {
-    /// Returns the key as the manual names it.
-    pub fn present_key(&self) -> String {
-        let renamed = RENAMED_KEYS.into_iter().find_map(|(former, present)| {
-            let start = self.key.strip_suffix(former)?;
-            Some(format!("{start}{present}"))
-        });
-        renamed.unwrap_or_else(|| self.key.clone())
-    }
-}
-
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = self.present_key();
-        // A whole table has the former names inside. A quotation mark within a string is escaped.
-        let present = |json: &String| json.replace("\"patience\":", "\"timeout\":");
-        match (
-            self.before.as_ref().map(present),
-            self.after.as_ref().map(present),
-        ) {
+        let key = &self.key;
+        match (&self.before, &self.after) {
             (None, Some(after)) => write!(f, "+ {key}: {after}"),
             (Some(before), None) => write!(f, "- {key}: {before}"),
             (Some(before), Some(after)) => write!(f, "~ {key}: {before} -> {after}"),

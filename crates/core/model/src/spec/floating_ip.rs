@@ -184,25 +184,6 @@ impl FloatingIpSpec {
     pub fn is_fixed(&self) -> bool {
         self.provider == ProviderKind::Fixed
     }
-
-    /// Whether it uses a setting of [`Format::EXCLUSIONS`](crate::format::Format::EXCLUSIONS).
-    pub(super) fn is_of_format_17(&self) -> bool {
-        self.joins.is_some() || self.node.is_some() || self.is_fixed()
-    }
-
-    /// Whether it uses a setting of [`Format::FOUNDING`](crate::format::Format::FOUNDING).
-    pub(super) fn is_of_format_14(&self) -> bool {
-        self.gateway.is_some() || self.prefix.is_some() || self.probe_target.is_some()
-    }
-
-    /// Whether it uses a setting of [`Format::TWO_SITES`](crate::format::Format::TWO_SITES).
-    pub(super) fn is_of_format_7(&self) -> bool {
-        self.block.is_some()
-            || matches!(
-                self.provider,
-                ProviderKind::HetznerRobot | ProviderKind::Exec
-            )
-    }
 }
 
 /// Hides a default that only stands for an omitted key.

@@ -227,20 +227,6 @@ impl HealthSpec {
             .clone(),
         }
     }
-
-    pub(super) fn is_of_format_6(&self) -> bool {
-        self.eject_after != 0
-            || self.eject_for != EJECT_FOR
-            || self.slow_start != HumanDuration::default()
-    }
-
-    pub(super) fn is_of_format_10(&self) -> bool {
-        self.probe != ProbeKind::Http
-            || self.path.contains('?')
-            || self.host.is_some()
-            || self.port.is_some()
-            || !self.status.is_empty()
-    }
 }
 
 impl Default for HealthSpec {

@@ -345,12 +345,21 @@ mod tests {
 
         let stored = String::from_utf8(to_json(&spec)).unwrap();
         for key in [
-            r#""patience":"7s""#,
-            r#""authorities":"/ca""#,
-            r#""server":"ns3.example""#,
+            r#""timeout":"7s""#,
+            r#""ca_file":"/ca""#,
+            r#""provider_server":"ns3.example""#,
         ] {
             assert!(stored.contains(key), "{stored}");
         }
+
+        let as_released = stored
+            .replace(r#""timeout":"7s""#, r#""patience":"7s""#)
+            .replace("ca_file", "authorities")
+            .replace("provider_server", "server");
+        assert_eq!(
+            crate::apply::old_rules::counted_bytes(&spec),
+            as_released.len()
+        );
     }
 
     #[test]

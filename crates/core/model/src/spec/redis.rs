@@ -2,7 +2,6 @@
 
 use super::{ClusterSpec, HumanDuration};
 use crate::ids::{NodeId, NodeName};
-use crate::schema::former_key::FormerKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -16,7 +15,6 @@ const DEFAULT_TIMEOUT: HumanDuration = HumanDuration(Duration::from_secs(5));
 /// cluster selects the primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-#[schemars(transform = FormerKey { former: "patience", current: "timeout" })]
 pub struct RedisSpec {
     /// `redis://HOST:PORT` or `rediss://HOST:PORT`, without credentials: those come from files of each node.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -28,11 +26,8 @@ pub struct RedisSpec {
     #[serde(rename = "server", skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<RedisServerSpec>,
     /// Timeout of a command while there is no primary. After it, its client gets an error.
-    /// The former name `patience` still works, and `twinsite spec show` prints it.
-    #[serde(
-        rename(deserialize = "timeout", serialize = "patience"),
-        alias = "patience"
-    )]
+    // Backups and old logs have the former name.
+    #[serde(alias = "patience")]
     pub timeout: HumanDuration,
     /// How long an endpoint serves a cached session while Redis is unavailable. Users then stay logged in,
     /// but a logout on another host goes unnoticed.

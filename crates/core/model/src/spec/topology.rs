@@ -1,9 +1,7 @@
 //! Sites and nodes.
 
 use super::server::ServerName;
-use crate::format::Format;
 use crate::ids::{NodeId, NodeName, SiteName};
-use crate::schema::former_key::FormerKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -71,7 +69,6 @@ impl NodeKind {
 /// One node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(transform = FormerKey { former: "server", current: "provider_server" })]
 pub struct NodeSpec {
     /// The node's id. It must never be reused within a cluster.
     pub id: NodeId,
@@ -93,12 +90,9 @@ pub struct NodeSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub https: Vec<SocketAddr>,
     /// The name of this node's server at the provider of routed addresses.
-    /// The former name `server` still works, and `twinsite spec show` prints it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(
-        rename(deserialize = "provider_server", serialize = "server"),
-        alias = "server"
-    )]
+    // Backups and old logs have the former name.
+    #[serde(alias = "server")]
     pub provider_server: Option<ServerName>,
     /// The addresses to which `records` point while this node is the owner: one for each IP version.
     /// If the host lacks one, as behind NAT, the node listens at the source address of its default route.
@@ -106,17 +100,4 @@ pub struct NodeSpec {
     pub public_addresses: Vec<IpAddr>,
 }
 
-impl NodeSpec {
-    /// Returns the oldest format that supports all settings in use.
-    pub(crate) fn required_format(&self) -> Format {
-        if !self.public_addresses.is_empty() {
-            Format::MOVE_RESULTS
-        } else if self.provider_server.is_some() {
-            Format::TWO_SITES
-        } else if self.https.is_empty() {
-            Format::FIRST
-        } else {
-            Format::EDGE
-        }
-    }
-}
+impl NodeSpec {}

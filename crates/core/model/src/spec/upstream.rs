@@ -1,9 +1,7 @@
 //! Upstreams: addresses, protocols and weights.
 
 use super::{HumanDuration, PortRange, ProbeKind, ProbeOverrides};
-use crate::format::Format;
 use crate::ids::{SiteName, UpstreamName};
-use crate::schema::former_key::FormerKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -108,7 +106,6 @@ pub enum ProxyProtocol {
     Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(deny_unknown_fields, default)]
-#[schemars(transform = FormerKey { former: "authorities", current: "ca_file" })]
 pub struct UpstreamTlsSpec {
     /// Whether the certificate must be valid. If false, traffic is encrypted but the upstream is not authenticated.
     pub verify: bool,
@@ -116,12 +113,9 @@ pub struct UpstreamTlsSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// Path of a PEM file with the trusted CA certificates, on every node. Default: the host's trust store.
-    /// The former name `authorities` still works, and `twinsite spec show` prints it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(
-        rename(deserialize = "ca_file", serialize = "authorities"),
-        alias = "authorities"
-    )]
+    // Backups and old logs have the former name.
+    #[serde(alias = "authorities")]
     pub ca_file: Option<PathBuf>,
 }
 
@@ -194,25 +188,6 @@ impl UpstreamSpec {
                 .or_else(|| self.address.rsplit_once(':')?.1.parse().ok());
         }
         own
-    }
-
-    /// Whether it uses a setting of [`Format::GATEWAY`].
-    pub(super) fn is_of_format_15(&self) -> bool {
-        self.connections_max.is_some()
-            || self.keep_alive_timeout.is_some()
-            || self.proxy_protocol.is_some()
-            || unix_socket(&self.address).is_some()
-    }
-
-    /// Returns the oldest format that supports the protocol, TLS and weight settings.
-    pub(crate) fn required_format(&self) -> Format {
-        let is_of_format_6 =
-            !self.protocol.is_default() || !self.tls.is_default() || self.weight != 1;
-        if is_of_format_6 {
-            Format::EDGE
-        } else {
-            Format::FIRST
-        }
     }
 }
 

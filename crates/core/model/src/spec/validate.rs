@@ -38,7 +38,8 @@ pub use sites::unreachable_announcements;
 pub use syntax::host_and_port;
 pub use syntax::path_pattern;
 
-use super::{ClusterSpec, to_json};
+use super::ClusterSpec;
+use crate::apply::old_rules::counted_bytes;
 use findings::{Findings, key, unique};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -63,7 +64,7 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
     timing::check(spec, &mut findings);
     addresses_used_twice(spec, &mut findings);
 
-    let bytes = to_json(spec).len();
+    let bytes = counted_bytes(spec);
     if bytes > SPEC_BYTES_MAX {
         let problem =
             format!("it has {bytes} bytes as JSON, and at most {SPEC_BYTES_MAX} are allowed");

@@ -335,6 +335,7 @@ mod tests {
     fn an_outage_includes_the_detection() {
         let silent = Operation {
             detection: Duration::from_millis(3_100),
+            is_attempt: false,
             ..crash(5)
         };
         let stats = stats_of([silent]);

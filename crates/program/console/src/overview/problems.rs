@@ -99,7 +99,7 @@ fn of_cluster(known: &v1::Problem) -> Problem {
     }
 }
 
-/// Derives the problems from the state, for an older leader, and for the time in which no leader
+/// Derives the problems from the state, for the time in which no leader
 /// responds.
 fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
     let state = view.state;

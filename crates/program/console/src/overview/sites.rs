@@ -5,7 +5,6 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use twinsite_api::v1;
 use twinsite_api::view::ClusterView;
-use twinsite_model::released_text;
 
 /// Maximum number of listed upstreams of one site. Those that are not healthy come first.
 const UPSTREAMS_MAX: usize = 24;
@@ -198,10 +197,8 @@ fn upstream(upstream: &v1::UpstreamState, connections: Option<u32>) -> UpstreamS
         v1::Verdict::Unhealthy if upstream.not_primary => Severity::Good.of("not primary"),
         v1::Verdict::Unhealthy if upstream.not_replica => Severity::Good.of("not replica"),
         v1::Verdict::Unhealthy => {
-            let evidence = upstream
-                .evidence
-                .iter()
-                .find(|line| released_text::error_of_vote(line).is_some());
+            // The failed probes come first.
+            let evidence = upstream.evidence.first();
             Severity::Critical.of(evidence.map_or_else(
                 || "unhealthy".to_owned(),
                 |line| format!("unhealthy; {line}"),

@@ -27,7 +27,7 @@ impl Interceptor for CallerHeader {
     }
 }
 
-/// Rejects a caller whose header shows another history or disk. An older program sends no header.
+/// Rejects a caller whose header shows another history or disk.
 pub(super) fn check(
     inbound: &InboundHandler<TokioRuntime>,
     caller: NodeId,
@@ -49,6 +49,6 @@ pub(super) fn check(
     admitted.map_err(|rejection| match rejection {
         // This is no refusal, because the caller may be the node with the right history.
         MessageRejection::OtherHistory(_) => Status::unavailable(rejection.to_string()),
-        _ => Status::permission_denied(rejection.to_string()),
+        _ => rejection.mark(Status::permission_denied(rejection.to_string())),
     })
 }

@@ -25,9 +25,11 @@ use twinsite_api::ApiError;
 use twinsite_cluster_tasks::{
     ConnectionSync, PermitGrant, ReleaseAck, ReportAck, SyncMessage, urgent_runtime,
 };
+use twinsite_consensus::PeerRefusal;
 use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
 use twinsite_consensus::{ConnectionRing, LogIndex, RING_SIZE_MAX, SilenceTimer};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
+use twinsite_model::Format;
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
     ApplyResult, ClusterName, ClusterSpec, Incarnation, NodeId, Proposal, Revision, RoomKey,
@@ -84,7 +86,7 @@ pub enum PeerError {
     Refused {
         node: NodeId,
         /// The node's reason.
-        why: String,
+        why: PeerRefusal,
     },
     /// The response is malformed.
     #[error(transparent)]
@@ -95,8 +97,8 @@ pub enum PeerError {
 pub struct PingResult {
     /// Round-trip time.
     pub took: Duration,
-    /// The node's clock when it responded; `None` if its version does not send it.
-    pub clock: Option<WallTime>,
+    /// The node's clock when it responded.
+    pub clock: WallTime,
     /// The caller's incarnation in the node's state; `None` if the node has or sends none.
     pub caller_incarnation: Option<Incarnation>,
 }
@@ -210,7 +212,7 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<ApplyResult, PeerError> {
         let request = pb::ProposeSessionRequest {
-            proposal: encoding::encode_proposal(proposal),
+            proposal: encoding::encode_proposal(proposal, Format::PREVIOUS),
         };
         let answer = self
             .call(to, CallPriority::Ordinary, timeout, async |mut client| {
@@ -229,7 +231,7 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<Result<Revision, String>, PeerError> {
         let request = pb::ProposeCommandRequest {
-            proposal: encoding::encode_proposal(proposal),
+            proposal: encoding::encode_proposal(proposal, Format::PREVIOUS),
         };
         let response = self
             .call(to, CallPriority::Ordinary, timeout, async |mut client| {
@@ -378,11 +380,9 @@ impl PeerClient {
             .filter_map(|text| text.parse().ok());
         self.0.public_addresses.set(to, addresses);
 
-        // An older node sends no clock, and the field is then zero.
-        let clock = (answer.wall_ms > 0).then_some(WallTime(answer.wall_ms));
         Ok(PingResult {
             took: sent_at.elapsed(),
-            clock,
+            clock: WallTime(answer.wall_ms),
             caller_incarnation: answer.caller_incarnation.map(Incarnation),
         })
     }
@@ -409,7 +409,7 @@ impl PeerClient {
                 }
                 Err(PeerError::Refused {
                     node: to,
-                    why: status.message().to_owned(),
+                    why: (&status).into(),
                 })
             }
             Err(_) => return Err(PeerError::Unreachable(to)),
@@ -471,7 +471,10 @@ impl PeerClient {
         // The node has not been contacted yet, so here `Refused` stands for a local setup error.
         let channel = channel.map_err(|error| PeerError::Refused {
             node: to,
-            why: error.to_string(),
+            why: PeerRefusal {
+                kind: None,
+                message: error.to_string(),
+            },
         })?;
 
         connection.channels[index] = Some(channel.clone());
@@ -515,7 +518,7 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
         let PingResult { took, clock, .. } = self.echo(to, 0, timeout).await?;
         if let Some(connection) = self.connections().get_mut(&(to, CallPriority::Urgent)) {
             connection.round_trip = Some(took);
-            connection.clock = clock.map(|clock| (clock, Instant::now()));
+            connection.clock = Some((clock, Instant::now()));
         }
         Ok(())
     }
@@ -584,7 +587,6 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
         timeout: Duration,
     ) -> Result<Vec<ReleaseAck>, PeerError> {
         let mut acks = Vec::new();
-        // An older node responds only to the first release of a request, so the rest is sent again.
         while let Some([first, rest @ ..]) = releases.get(acks.len()..) {
             // A request names one node, incarnation and source for all its releases.
             let is_alike = |next: &&Release| {

@@ -88,21 +88,13 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
     }
 }
 
-/// Adds the reported paths to a view, whose `last_clients` must be set already. An unknown name of
+/// Adds the reported paths to a view. An unknown name of
 /// a fault or quality becomes `Unknown`. An invalid port or too many probe results are an error.
-///
-/// An older node sends no paths, and does not tell which clients came through a router. All its
-/// clients count as such.
 pub(super) fn with_paths(
     view: FloatingIpView,
     message: Option<pb::ReportedPaths>,
 ) -> Result<FloatingIpView, MalformedMessage> {
-    let Some(message) = message else {
-        return Ok(FloatingIpView {
-            last_routed_clients: view.last_clients.clone(),
-            ..view
-        });
-    };
+    let message = message.unwrap_or_default();
     let lengths = [
         message.candidates.len(),
         message.ports.len(),
@@ -234,20 +226,6 @@ mod tests {
                 Ok(view)
             );
         }
-    }
-
-    #[test]
-    fn the_clients_of_an_older_node_count_as_routed() {
-        let last_clients = BTreeMap::from([(443, Duration::ZERO)]);
-        let view = FloatingIpView {
-            last_clients: last_clients.clone(),
-            ..FloatingIpView::default()
-        };
-        let view = with_paths(view, None).unwrap();
-        assert_eq!(
-            (view.path, view.last_routed_clients),
-            (PathView::Unknown, last_clients)
-        );
     }
 
     #[test]

@@ -6,10 +6,6 @@ use std::time::Duration;
 use twinsite_controller::RoutingView;
 use twinsite_model::{NodeId, ProviderCallId, RequestLog, RequestSlot, WallTime};
 
-/// Lifetime of a routing from an older node. Such a node repeats it in every report while it is
-/// current.
-const UNSTATED_LIFETIME: Duration = Duration::from_secs(10);
-
 pub(super) fn routing_to_pb(view: RoutingView) -> pb::ReportedRouting {
     pb::ReportedRouting {
         to: view.to.map(|node| node.0),
@@ -34,11 +30,7 @@ pub(super) fn routing(message: pb::ReportedRouting, reporter: NodeId) -> Routing
         },
         age: Duration::from_nanos(message.age_ns),
         ttl: Duration::from_secs(message.ttl_s.into()),
-        lifetime: if message.lifetime_ns == 0 {
-            UNSTATED_LIFETIME
-        } else {
-            Duration::from_nanos(message.lifetime_ns)
-        },
+        lifetime: Duration::from_nanos(message.lifetime_ns),
     }
 }
 

@@ -17,6 +17,7 @@ use super::wire::{
 };
 use std::time::Duration;
 use twinsite_cluster_tasks::ReportAck;
+use twinsite_controller::report::CertificateFault;
 use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX};
 use twinsite_controller::report::{
     RedisAccess, RedisAccessFailure, RedisCondition, RedisMemory, RedisProgress,
@@ -62,6 +63,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         sequence: report.seq,
         format_max: report.format_max.0,
         format_held_until_ms: report.format_held_until.map(|until| until.0),
+        certificate_fault: certificate_fault_to_pb(report.certificate_fault).into(),
         version: report.version,
         applied: report.applied.0,
         writers_followed: report.writers_followed.0,
@@ -485,6 +487,7 @@ pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, Malformed
         }),
         format_max: Format(message.format_max),
         format_held_until: message.format_held_until_ms.map(WallTime),
+        certificate_fault: certificate_fault(message.certificate_fault),
         version: message.version,
         applied: Revision(message.applied),
         writers_followed: Revision(message.writers_followed),
@@ -625,4 +628,20 @@ fn hardware(bytes: Vec<u8>) -> Result<HardwareAddress, MalformedMessage> {
         .try_into()
         .map(HardwareAddress)
         .map_err(|_| MalformedMessage("a hardware address has six bytes"))
+}
+
+const fn certificate_fault_to_pb(fault: Option<CertificateFault>) -> pb::ReportedCertificateFault {
+    match fault {
+        None => pb::ReportedCertificateFault::Unspecified,
+        Some(CertificateFault::Expired) => pb::ReportedCertificateFault::Expired,
+        Some(CertificateFault::Unusable) => pb::ReportedCertificateFault::Unusable,
+    }
+}
+
+fn certificate_fault(number: i32) -> Option<CertificateFault> {
+    match pb::ReportedCertificateFault::try_from(number) {
+        Ok(pb::ReportedCertificateFault::Unspecified) => None,
+        Ok(pb::ReportedCertificateFault::Expired) => Some(CertificateFault::Expired),
+        Ok(pb::ReportedCertificateFault::Unusable) | Err(_) => Some(CertificateFault::Unusable),
+    }
 }

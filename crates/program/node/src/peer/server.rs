@@ -7,11 +7,11 @@ use crate::tasks::{DrillCoordinator, Raft, SharedAlarmTracker};
 use futures_util::future::join_all;
 use tonic::{Request, Response, Status};
 use twinsite_cluster_tasks::{Connections, NodeRuntime, PeerRequestHandler, SyncError};
+use twinsite_consensus::RefusalKind;
 use twinsite_consensus::grpc::PeerIdentityCache;
 use twinsite_consensus::{ProposeError, ReadError, TokioRuntime};
 use twinsite_model::acme::AcmeCommand;
-use twinsite_model::released_text::PeerRefusal;
-use twinsite_model::released_text::node_as_author;
+use twinsite_model::node_as_author;
 use twinsite_model::{ClusterName, Command, NodeId, Proposal, encoding};
 use twinsite_notify::LocalTargets;
 use twinsite_proxy::Proxy;
@@ -146,18 +146,13 @@ impl NodePeerService {
 /// Checks the membership, because a certificate stays valid after its node is removed.
 fn check_member(node: NodeId, is_retired: bool, is_known: bool) -> Result<(), Status> {
     if is_retired {
-        let mut status = Status::permission_denied(format!(
-            "node {node} {} permanently",
-            PeerRefusal::NodeRemoved.words()
-        ));
+        let mut status = Status::permission_denied(format!("node {node} was removed permanently"));
         status.metadata_mut().insert(REMOVED, node.0.into());
-        return Err(status);
+        return Err(RefusalKind::NodeRemoved.mark(status));
     }
     if !is_known {
-        return Err(Status::permission_denied(format!(
-            "node {node} {}",
-            PeerRefusal::NodeUnknown.words()
-        )));
+        let status = Status::permission_denied(format!("node {node} is not in the specification"));
+        return Err(RefusalKind::NodeUnknown.mark(status));
     }
     Ok(())
 }

@@ -220,7 +220,7 @@ impl PeerServerFixture {
 }
 
 fn is_refused(result: &Result<impl Sized, PeerError>, why: &str) -> bool {
-    matches!(result, Err(PeerError::Refused { why: reason, .. }) if reason.contains(why))
+    matches!(result, Err(PeerError::Refused { why: reason, .. }) if reason.message.contains(why))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -294,10 +294,7 @@ async fn only_members_may_call_and_only_as_themselves() {
         .echo(first, 16 << 10, TIMEOUT)
         .await
         .unwrap();
-    assert!(
-        echo.clock.is_some_and(|clock| clock.0 > 1_700_000_000_000),
-        "{echo:?}"
-    );
+    assert!(echo.clock.0 > 1_700_000_000_000, "{echo:?}");
 
     let foreign_host = served.peers_of(NodeId(99)).ping(first, TIMEOUT).await;
     assert!(

@@ -32,7 +32,7 @@ use twinsite_controller::{
     OperatorRequest,
 };
 use twinsite_model::{
-    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName,
+    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, MoveRequest, NodeId, NodeName,
     OperationId, Refusal, Revision, RoomKey, State, UpstreamName, Verdict,
 };
 use twinsite_node_config::config::NodeConfig;
@@ -302,10 +302,8 @@ impl ApiBackend for NodeBackend {
         }
     }
 
-    fn forwarding(&self) -> Option<ClientOptions> {
-        // An older leader would take the forwarding node for the caller.
-        (self.shared.node.raft.state().format >= Format::API)
-            .then(|| self.access.options(Vec::new()))
+    fn forwarding(&self) -> ClientOptions {
+        self.access.options(Vec::new())
     }
 
     fn no_quorum(&self) -> ApiError {

@@ -83,7 +83,7 @@ impl NodeComponents {
             && !ip.provider.is_routed()
             && let Some(interface) = self.config.interface(ip)
         {
-            floating_ip_deps::prepare_address(ip, interface, state.format);
+            floating_ip_deps::prepare_address(ip, interface);
         }
     }
 }

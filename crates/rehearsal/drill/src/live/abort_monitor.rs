@@ -32,7 +32,7 @@ impl Abort {
 pub(super) struct AbortMonitor {
     drill: DrillId,
     /// The runner's identity towards the cluster.
-    me: Vec<String>,
+    me: String,
     ip: FloatingIpName,
     /// How long a problem is tolerated: long enough for an election, and for the new leader to get
     /// reports from all nodes.
@@ -50,7 +50,7 @@ impl AbortMonitor {
     /// Creates a monitor. Nodes and upstreams that are healthy in `before` must stay healthy.
     pub(super) fn new(
         drill: DrillId,
-        me: Vec<String>,
+        me: String,
         ip: FloatingIpName,
         timing: &Timing,
         before: &LiveStatus,
@@ -167,7 +167,7 @@ impl AbortMonitor {
             return Err(Abort::because(format!("{by} requested a stop{reason}")));
         }
 
-        match status.paused_by.as_ref().filter(|by| !self.me.contains(by)) {
+        match status.paused_by.as_ref().filter(|by| **by != self.me) {
             Some(by) => Err(Abort::because(format!("{by} paused automatic moves"))),
             None => Ok(()),
         }

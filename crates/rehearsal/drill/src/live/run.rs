@@ -37,8 +37,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 pub struct DrillContext {
     pub drill: DrillId,
     /// The runner's identity towards the cluster. A pause under this name is the drill's own.
-    /// An older leader writes the id in place of the name.
-    pub me: Vec<String>,
+    pub me: String,
     /// The agreed specification.
     pub spec: ClusterSpec,
     pub ip: FloatingIpSpec,

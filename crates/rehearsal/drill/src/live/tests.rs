@@ -39,7 +39,7 @@ async fn drill(fake: &FakeLiveCluster, scenario: &Scenario) -> LiveDrillResult {
     let ip = spec.floating_ips[0].clone();
     let drill_context = DrillContext {
         drill: DRILL,
-        me: vec![ME.to_owned()],
+        me: ME.to_owned(),
         spec,
         ip,
     };
@@ -120,7 +120,7 @@ async fn an_address_that_was_moved_away_is_moved_back() {
     let ip = spec.floating_ips[0].clone();
     let drill_context = DrillContext {
         drill: DRILL,
-        me: vec![ME.to_owned()],
+        me: ME.to_owned(),
         spec,
         ip,
     };

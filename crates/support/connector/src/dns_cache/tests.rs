@@ -19,6 +19,15 @@ struct Fixture {
     queries: Receiver<(String, Reply)>,
 }
 
+fn error(text: &str) -> io::Error {
+    let kind = if text == SILENT {
+        io::ErrorKind::TimedOut
+    } else {
+        io::ErrorKind::Other
+    };
+    io::Error::new(kind, text)
+}
+
 fn at(host: u8) -> Vec<SocketAddr> {
     vec![SocketAddr::from(([127, 0, 0, host], 80))]
 }
@@ -29,9 +38,7 @@ impl Fixture {
         let resolver = move |host: &str| {
             let (reply, replied) = channel();
             drop(sender.send((host.to_owned(), reply)));
-            replied
-                .recv()
-                .unwrap_or_else(|_| Err(io::Error::other(SILENT)))
+            replied.recv().unwrap_or_else(|_| Err(error(SILENT)))
         };
 
         let now = Arc::new(Mutex::new(Instant::now()));
@@ -65,7 +72,7 @@ impl Fixture {
             .unwrap()
             .1
             .subscribe();
-        reply.send(result.map_err(io::Error::other)).unwrap();
+        reply.send(result.map_err(error)).unwrap();
         drop(result_of(pending).await);
     }
 

@@ -1,6 +1,5 @@
 //! The plan of one seed: the cluster, the faults and their rate, and the network conditions.
 
-use super::checks::liveness::NodeSet;
 use super::faults::kinds::{
     ClusterFault, ManagedRedisFault, PARTIAL_FAILURES, PartialFailure, RedisImpairment,
 };
@@ -92,8 +91,6 @@ pub(super) struct Plan {
     pub(super) disk: DiskBehaviour,
     pub(super) pace: KernelLatency,
     pub(super) host_probes: HostProbes,
-    /// The nodes that report as version 0.14 does, with one bit for each index.
-    pub(super) older_reporters: NodeSet,
     /// Maximum clock drift, in parts per million.
     pub(super) drift_ppm: i32,
     /// Whether every clock has the maximum drift, fast or slow.
@@ -146,7 +143,6 @@ impl Plan {
         };
 
         let mut spec = spec(random, drift_ppm, rooms.redis);
-        let routed = spec.nodes.iter().any(|node| node.provider_server.is_some());
         let (delay_min, delay_more) = if apart.u32(..5) == 0 {
             spec.profile = Profile::Wan;
             // A leader with a fast clock waits less long for a response.
@@ -226,7 +222,6 @@ impl Plan {
                 goodbye_max: Duration::from_millis(random.u64(1..=400)),
             },
             host_probes: HostProbes::None,
-            older_reporters: if apart.u32(..4) == 0 { apart.u8(..) } else { 0 },
             drift_ppm,
             extreme_clocks: random.bool(),
             snapshot_after: random.u64(10..=200),
@@ -235,10 +230,8 @@ impl Plan {
             drills,
             noticed_within: Duration::from_millis(if random.bool() { 20 } else { 600 }),
             behaviour: draw_provider_behaviour(random),
-            // Older binaries do not know provider servers, so they cannot read a specification with
-            // a routed address.
-            format: if random.u32(..3) == 0 && !routed && managed.is_none() {
-                Format::FIRST
+            format: if random.u32(..3) == 0 {
+                Format::PREVIOUS
             } else {
                 Format::NEWEST
             },
@@ -276,7 +269,6 @@ impl Plan {
         self.behaviour = ProviderBehaviour::CALM;
         self.operator_requests = 0;
         self.format = Format::NEWEST;
-        self.older_reporters = 0;
         self
     }
 
@@ -309,7 +301,7 @@ impl Plan {
         }
     }
 
-    /// Gives the addresses a probe target, if the run needs one and its nodes can read that.
+    /// Gives the addresses a probe target, if the run needs one.
     pub(super) fn add_probe_target(&mut self) {
         let kills_target = |fault: &ClusterFault| {
             use PartialFailure::{All, Two};
@@ -324,9 +316,7 @@ impl Plan {
             &self.fault_kinds
         };
 
-        if self.format == Format::NEWEST
-            && (self.host_probes == HostProbes::OnlyTarget || faults.iter().any(kills_target))
-        {
+        if self.host_probes == HostProbes::OnlyTarget || faults.iter().any(kills_target) {
             for ip in &mut Arc::make_mut(&mut self.spec).floating_ips {
                 ip.probe_target = Some(PROBE_TARGET);
             }
@@ -509,14 +499,14 @@ impl Plan {
         format!(
             "{} nodes, {} addresses, {}; {fault_kinds:?} every {every:?}; \
              {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within \
-             {drift_ppm} ppm; {:?}; {} failovers; {} ports; older reporters {:05b}",
+             {drift_ppm} ppm; {:?}; {} failovers; {} ports; format {}",
             spec.nodes.len(),
             spec.floating_ips.len(),
             spec.profile,
             self.host_probes,
             spec.policy.failovers_max,
             spec.floating_ips[0].ports.len(),
-            self.older_reporters
+            self.format.0
         )
     }
 }
@@ -667,7 +657,6 @@ impl Plan {
                 goodbye_max: ms(10),
             },
             host_probes: HostProbes::None,
-            older_reporters: 0,
             drift_ppm: 0,
             extreme_clocks: false,
             snapshot_after: 200,

@@ -5,7 +5,7 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 150] = [
+pub(super) const COUNTED: [&str; 149] = [
     "runs with a faulty minority",
     "runs beside a run without a spare",
     "runs about the caches of a name",
@@ -33,7 +33,6 @@ pub(super) const COUNTED: [&str; 150] = [
     "routes that changed after the timeout",
     "single ports that a firewall dropped",
     "links that clients used up",
-    "starts of nodes with older reports",
     "checks with a candidate in its back-off",
     "hosts that clients did not reach",
     "service ports that a firewall dropped",

@@ -4,7 +4,7 @@ use super::checks::addresses::OwnershipChecker;
 use super::checks::announced;
 use super::checks::excuses::Excuses;
 use super::checks::headlines::HeadlineChecker;
-use super::checks::liveness::{LivenessChecker, PLACES_MAX};
+use super::checks::liveness::LivenessChecker;
 use super::checks::oracle::{Fence, Oracle};
 use super::checks::room_log::RoomLog;
 use super::checks::watch::Watches;
@@ -264,7 +264,7 @@ impl SimulationRun {
         self.report()
     }
 
-    /// Lets a leader that runs an older program begin a change of the voters, and not finish it.
+    /// Leaves a change of the voters half done, as the log of an old cluster may end.
     fn leave_joint_configuration(&mut self) {
         let Some((raft, _, process)) = self.some_leader() else {
             return;
@@ -533,11 +533,6 @@ impl SimulationRun {
         let provider = self.provider.clone();
         let meetings = self.meetings.clone();
         let host_probes = self.plan.host_probes;
-        let has_older_reports = self.has_older_reports(node);
-        self.count(
-            "starts of nodes with older reports",
-            u64::from(has_older_reports),
-        );
 
         let note = self
             .disaster
@@ -571,7 +566,6 @@ impl SimulationRun {
             guardian,
             sight,
             host_probes,
-            has_older_reports,
             pace,
             provider,
             mistake,
@@ -582,10 +576,6 @@ impl SimulationRun {
             redis,
             relay,
         });
-    }
-
-    pub(super) fn has_older_reports(&self, node: usize) -> bool {
-        node < PLACES_MAX && self.plan.older_reporters >> node & 1 == 1
     }
 
     fn is_witness(&self, id: NodeId) -> bool {

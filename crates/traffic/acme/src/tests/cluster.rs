@@ -16,10 +16,10 @@ pub(super) struct MemoryCluster {
 }
 
 impl MemoryCluster {
-    pub(super) fn new(spec: ClusterSpec, format: Format) -> Self {
+    pub(super) fn new(spec: ClusterSpec) -> Self {
         let this = Self {
             state: Mutex::new(State {
-                format,
+                format: Format::NEWEST,
                 ..State::default()
             }),
             keys: Mutex::default(),

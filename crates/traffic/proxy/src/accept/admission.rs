@@ -17,7 +17,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
 use twinsite_model::spec::ProxySpec;
 
@@ -35,8 +35,6 @@ pub(crate) struct Admission {
     /// The connection limit at the time of the last accepted connection.
     max: AtomicU32,
     nodes: Mutex<BTreeSet<IpAddr>>,
-    /// Whether all nodes probe ports without a connection that this node accepts.
-    pub(crate) are_probes_half_open: AtomicBool,
     pub(crate) memory: MemoryLedger,
     pub(crate) overload: OverloadRecord,
     full_log: LogThrottle,
@@ -77,7 +75,6 @@ impl Admission {
             streams: Arc::default(),
             max: AtomicU32::new(descriptors.connections_max()),
             nodes: Mutex::default(),
-            are_probes_half_open: AtomicBool::new(false),
             memory: MemoryLedger::default(),
             overload: OverloadRecord::default(),
             full_log: LogThrottle::new(),
@@ -238,11 +235,6 @@ impl Admission {
     /// Whether an address belongs to a host of the cluster.
     pub(crate) fn is_node(&self, address: IpAddr) -> bool {
         self.nodes.lock().contains(&address.to_canonical())
-    }
-
-    /// Whether an accepted connection from this address may be the probe of an older node.
-    pub(crate) fn may_be_probe(&self, address: IpAddr) -> bool {
-        !self.are_probes_half_open.load(Ordering::Relaxed) && self.is_node(address)
     }
 
     /// Replaces the cluster's own addresses, whose probes always get a provisional permit.

@@ -20,8 +20,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use twinsite_model::RouteName;
@@ -29,9 +28,6 @@ use twinsite_model::spec::{Cidr, TlsMode};
 
 /// The first line from a client that uses HTTP/2 without TLS (RFC 9113 section 3.3).
 const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
-
-/// Time within which the close of a probe follows its handshake.
-const PROBE_CLOSE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Number of TLS handshakes that a core begins before it goes on with its other connections. In a
 /// rush, all handshakes would otherwise advance together, and end too late together.
@@ -67,8 +63,6 @@ pub(crate) enum HandshakeError {
     Challenge,
     #[error(transparent)]
     Hello(#[from] HelloError),
-    #[error("the client was a probe of another node")]
-    Probe,
     #[error("the port's TCP route was removed")]
     NoRoute,
 }
@@ -122,13 +116,6 @@ pub(crate) async fn handshake(
             });
         }
         PortRole::Https => None,
-        // An older node probes a port by connecting and closing without data.
-        PortRole::Tcp
-            if core.admission.may_be_probe(peer.ip())
-                && Box::pin(closes_at_once(&mut io)).await =>
-        {
-            return Err(HandshakeError::Probe);
-        }
         // Without TLS, there is no server name, so the port alone chooses the route.
         PortRole::Tcp => Some(Hello::default()),
         PortRole::SharedTls => Some(Box::pin(client_hello::read(&mut io, client, deadline)).await?),
@@ -165,13 +152,6 @@ pub(crate) async fn handshake(
         client,
         protocol,
     })
-}
-
-/// Recognises the probes of a port. They must not reach an upstream: MySQL blocks a host after many
-/// empty connections.
-async fn closes_at_once(io: &mut ClientIo) -> bool {
-    let read = timeout(PROBE_CLOSE_TIMEOUT, io.read_ahead()).await;
-    matches!(read, Ok(Ok([]) | Err(_)))
 }
 
 /// Runs the TLS handshake, and counts its outcome.

@@ -8,10 +8,9 @@ use crate::accept::port_role::PortRole;
 use crate::runtime::cores::AcceptedConnection;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use twinsite_model::{FloatingIpName, Format};
+use twinsite_model::FloatingIpName;
 
 /// Maximum time for connections to close gracefully.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -42,13 +41,6 @@ impl AddressGroups {
 }
 
 impl Proxy {
-    /// Sets the cluster's format. While older nodes may run, a silent client on a node's host waits
-    /// briefly at a TCP route, because it may be their probe.
-    pub fn set_format(&self, format: Format) {
-        let are_half_open = &self.inner.admission.are_probes_half_open;
-        are_half_open.store(format >= Format::ROUTE_OUTAGES, Ordering::Relaxed);
-    }
-
     /// Returns the runtime of the core on which a new listener of a floating IP should accept;
     /// `None` until that core runs.
     pub fn runtime_for_listener(&self) -> Option<Handle> {

@@ -5,9 +5,7 @@ use crate::clients::tls::{Certificate, HOST, tls_handshake};
 use crate::fixture::{TestProxy, ask, get, upstream};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
-use twinsite_model::Format;
 use twinsite_model::spec::UpstreamProtocol;
-use twinsite_proxy::OwnNetworks;
 
 /// Starts a proxy with these TCP routes at its floating address. Their upstream speaks HTTP too.
 async fn proxy_with(routes: &[Value]) -> TestProxy {
@@ -92,17 +90,4 @@ async fn only_a_client_on_the_own_host_counts_as_local() {
         open.push(stream);
     }
     assert_eq!(proxy.proxy.local_tunnels(), 1);
-}
-
-#[tokio::test]
-async fn an_upgraded_cluster_takes_no_local_client_for_a_probe() {
-    let proxy = proxy_with(&[json!({ "name": "db" })]).await;
-    proxy.proxy.set_networks(OwnNetworks {
-        cluster: [proxy.floating.ip()].into(),
-        ..OwnNetworks::default()
-    });
-    proxy.proxy.set_format(Format::NEWEST);
-
-    drop(std::net::TcpStream::connect(proxy.floating).unwrap());
-    assert_eq!(proxy.access_log(1).await[0]["upstream"], "db");
 }

@@ -11,7 +11,7 @@ mod removal;
 pub use removal::{installed_rules, remove_rules};
 
 use super::layers::UnblockWindow;
-use super::placement::{OWN_PREFIX, Placement, TableSharing};
+use super::placement::{OWN_PREFIX, Placement};
 use super::rule_set::{Period, RuleSet};
 use super::rules::{DEADLINE, Rule, Table, UNBLOCKED_SET, before, tables};
 use crate::netlink::UNBLOCK_WINDOW_MAX;
@@ -105,21 +105,14 @@ impl Firewall {
 
     /// Creates the rules in the blocked state, unless this process has created rules with this
     /// name.
-    ///
-    /// Skips an address that should share its tables and may not do so yet.
-    pub(crate) fn install_once(
-        name: &str,
-        address: IpAddr,
-        interface: &str,
-        sharing: TableSharing,
-    ) -> io::Result<()> {
+    pub(crate) fn install_once(name: &str, address: IpAddr, interface: &str) -> io::Result<()> {
         let mut firewall = Self::open(name, address, interface)?;
         let _installing = INSTALLING.lock();
-        let mut rule_set = firewall.rule_set.lock();
-        rule_set.may_share |= sharing == TableSharing::Allowed;
-        let has_place = rule_set.may_share || rule_set.has_room_for_own_tables();
-        let is_due = has_place && rule_set.installation(&firewall.name).is_none();
-        drop(rule_set);
+        let is_due = firewall
+            .rule_set
+            .lock()
+            .installation(&firewall.name)
+            .is_none();
         if is_due { firewall.install() } else { Ok(()) }
     }
 
@@ -129,7 +122,7 @@ impl Firewall {
         let has_own = rule_set
             .installation(&self.name)
             .is_some_and(|it| !it.is_shared);
-        let is_shared = rule_set.may_share && !has_own && !rule_set.has_room_for_own_tables();
+        let is_shared = !has_own && !rule_set.has_room_for_own_tables();
         drop(rule_set);
         if is_shared {
             self.share_tables();

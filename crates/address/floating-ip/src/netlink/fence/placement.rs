@@ -22,15 +22,6 @@ pub(crate) const OWN_MAX: usize = 10;
 /// Number of shared tables in a family.
 const SHARED_TABLES: u8 = 16;
 
-/// Whether further addresses may share tables.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TableSharing {
-    /// The addresses after the tenth get their own tables, at their first hold.
-    Forbidden,
-    /// The addresses after the tenth share tables.
-    Allowed,
-}
-
 /// The place of one address in the rule set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Placement {

@@ -45,8 +45,6 @@ pub(crate) struct RuleSet {
     /// The kernel's generation, unless another program has changed a rule.
     generation: u32,
     period: Period,
-    /// Whether a caller has allowed shared tables.
-    pub(crate) may_share: bool,
     /// By the name of the own tables.
     installations: BTreeMap<String, Installation>,
     /// The addresses that the tables of earlier processes block, by table name. `None` until they
@@ -67,7 +65,6 @@ impl RuleSet {
                 generation: 0,
                 period: Period::default(),
                 installations: BTreeMap::new(),
-                may_share: false,
                 leftovers: None,
                 deadlines: BTreeMap::new(),
             }))),

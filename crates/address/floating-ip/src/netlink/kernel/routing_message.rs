@@ -75,13 +75,7 @@ impl RawMessage {
     /// Begins the request to add or delete a routing rule. systemd-networkd deletes foreign rules,
     /// except the kernel's.
     pub(crate) fn own_rule(kind: u16, header: &RuleHeader) -> Self {
-        let message = Self::new(kind, header);
-        // Without a protocol, a deletion also finds the rule of an earlier version.
-        if kind == RTM_NEWRULE {
-            message.with_bytes(FRA_PROTOCOL, vec![RTPROT_KERNEL])
-        } else {
-            message
-        }
+        Self::new(kind, header).with_bytes(FRA_PROTOCOL, vec![RTPROT_KERNEL])
     }
 
     pub(crate) fn with_number(self, attribute: u16, number: u32) -> Self {

@@ -175,6 +175,7 @@ fn a_node_with_a_broken_path_follows_the_leaders_observation() {
             target_incarnation: Incarnation(1),
             by: String::new(),
             detection: Duration::ZERO,
+            is_attempt: false,
             overrides: Vec::new(),
             fence: None,
             token: Some(Token::new(1, 4)),

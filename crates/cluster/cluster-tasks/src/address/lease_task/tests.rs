@@ -130,6 +130,7 @@ impl LeaseFixture {
                 target: self.lead.spec.nodes[0].id,
                 target_incarnation: INCARNATION,
                 detection: Duration::ZERO,
+                is_attempt: false,
                 overrides: Vec::new(),
             };
 

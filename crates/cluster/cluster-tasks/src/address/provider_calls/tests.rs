@@ -97,6 +97,7 @@ impl RunnerFixture {
                 target: me,
                 target_incarnation: INCARNATION,
                 detection: Duration::ZERO,
+                is_attempt: false,
                 overrides: Vec::new(),
             })
             .await;
@@ -296,6 +297,7 @@ async fn cancelled_or_revoked_calls_are_not_made() {
             target: away.lead.spec.nodes[0].id,
             target_incarnation: INCARNATION,
             detection: Duration::ZERO,
+            is_attempt: false,
             overrides: Vec::new(),
         })
         .await;

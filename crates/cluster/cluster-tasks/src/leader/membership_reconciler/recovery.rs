@@ -8,7 +8,7 @@ use crate::leader::recovery::pending_recovery;
 use crate::runtime::NodeRuntime;
 use twinsite_controller::{OperatorAction, OperatorRequest};
 use twinsite_model::certificates::WITHDRAWN_MAX;
-use twinsite_model::{Command, FloatingIpName, Format, MoveKind, MoveRequest, MoveTarget};
+use twinsite_model::{Command, FloatingIpName, MoveKind, MoveRequest, MoveTarget};
 
 impl<M: NodeRuntime> MembershipReconciler<M> {
     /// Raises the generation and retires the lost nodes. If an operator attested that they are
@@ -33,7 +33,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         }
 
         for node in pending.retire {
-            self.propose(Command::RetireNode { node }).await?;
+            self.propose(Command::RetireLostNode { node }).await?;
         }
         Ok(())
     }
@@ -72,11 +72,12 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             .copied()
             .filter(|node| !state.retired_nodes.contains(node))
         {
-            self.propose(Command::RetireNode { node }).await?;
+            self.propose(Command::RetireLostNode { node }).await?;
         }
 
-        // Earlier formats cannot record a withdrawal.
-        if state.format < Format::AVAILABILITY {
+        // The withdrawals follow the raise, and must not keep the membership from following the
+        // specification until then.
+        if state.awaits_raise() {
             return Ok(());
         }
 

@@ -84,14 +84,6 @@ impl VoteTracker {
         self.voted.len()
     }
 
-    /// Selects every vote, for a leader that understands only complete lists.
-    pub(super) fn select_all(&self) -> VoteSelection {
-        VoteSelection {
-            upstreams: self.voted.clone(),
-            through: self.last_number,
-        }
-    }
-
     /// Selects the oldest unacknowledged changes. With `repeats`, adds the next unchanged votes in
     /// turn.
     pub(super) fn select_changes(&mut self, repeats: bool) -> VoteSelection {
@@ -152,7 +144,7 @@ mod tests {
         let mut tracker = VoteTracker::default();
         (0..votes).for_each(|number| tracker.changed(upstream(number), true));
         tracker.set_recipient(recipient(1));
-        tracker.acknowledged(tracker.select_all().through);
+        tracker.acknowledged(tracker.last_number);
         tracker
     }
 

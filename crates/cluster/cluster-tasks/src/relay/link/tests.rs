@@ -75,18 +75,6 @@ fn downloads_use_the_line_and_fill_no_queue() {
 }
 
 #[test]
-fn an_older_version_that_acknowledges_nothing_gets_all_packets() {
-    let outbox = Outbox::default();
-    let now = BootTime::default();
-    outbox.acknowledge(&RelayMessage::default(), now);
-    for _ in 0..1_000 {
-        outbox.push(flow(1), vec![0; 1_280]);
-        assert_eq!(outbox.take(now).packets.len(), 1);
-    }
-    assert!(!outbox.is_late(now + 10 * HEARTBEAT, HEARTBEAT));
-}
-
-#[test]
 fn a_link_that_cannot_keep_up_is_late_although_each_message_is_prompt() {
     let sender = Outbox::default();
     let receiver = Outbox::default();

@@ -21,8 +21,7 @@ const CHANGE_DIVISOR: u64 = 4;
 pub(super) struct Window {
     size: u64,
     sent: u64,
-    /// `None` until the first acknowledgement. An older version sends none, and gets no limit.
-    acknowledged: Option<u64>,
+    acknowledged: u64,
     in_transit: VecDeque<SentMessage>,
     /// The value of `sent` at the end of the last message.
     ended: u64,
@@ -44,7 +43,7 @@ impl Default for Window {
         Self {
             size: SIZE_MIN,
             sent: 0,
-            acknowledged: None,
+            acknowledged: 0,
             in_transit,
             ended: 0,
             shortest_trip: Duration::MAX,
@@ -55,8 +54,7 @@ impl Default for Window {
 impl Window {
     /// Whether another packet may be sent, if the window is larger by `extra` bytes.
     pub(super) fn has_room(&self, extra: usize) -> bool {
-        self.acknowledged
-            .is_none_or(|acknowledged| self.sent - acknowledged < self.size + extra as u64)
+        self.sent - self.acknowledged < self.size + extra as u64
     }
 
     pub(super) const fn add(&mut self, bytes: usize) {
@@ -67,11 +65,9 @@ impl Window {
         let bytes = self.sent - self.ended;
         self.ended = self.sent;
 
-        if bytes > 0
-            && let Some(acknowledged) = self.acknowledged
-        {
+        if bytes > 0 {
             let is_timed = bytes >= ACKNOWLEDGED_BYTES as u64;
-            let is_limited = self.sent - acknowledged > self.size / 2;
+            let is_limited = self.sent - self.acknowledged > self.size / 2;
             self.in_transit.push_back(SentMessage {
                 end: self.sent,
                 sent_at: now,
@@ -88,9 +84,9 @@ impl Window {
 
     /// Takes the number of all bytes that the other end has received.
     pub(super) fn acknowledge(&mut self, received: u64, now: BootTime) {
-        let before = self.acknowledged.unwrap_or_default();
+        let before = self.acknowledged;
         let received = received.clamp(before, self.sent);
-        self.acknowledged = Some(received);
+        self.acknowledged = received;
         let arrived = std::iter::from_fn(|| {
             self.in_transit
                 .pop_front_if(|message| message.end <= received)

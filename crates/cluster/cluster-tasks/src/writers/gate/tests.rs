@@ -1,9 +1,8 @@
 use super::RoleClaim::{Denied, Doubtful, Lost, Missing, Primary, Unprobed};
 use super::*;
 use std::sync::Arc;
-use twinsite_model::state::VerdictRecord;
 use twinsite_model::state::writer::Writer;
-use twinsite_model::{Revision, WallTime};
+use twinsite_model::{Format, Revision};
 
 const DATABASE: &str = "
     [[upstream]]
@@ -151,21 +150,4 @@ fn a_starting_node_closes_no_connection_for_its_stored_choice() {
     let mut node = Node::new(true);
     node.has_quorum = false;
     assert_eq!(node.after(5, [Primary; 2]), "Wait");
-}
-
-#[test]
-fn an_upgrade_of_the_format_keeps_the_connections() {
-    let mut node = Node::new(true);
-    let record = VerdictRecord {
-        health: Verdict::Healthy,
-        since: WallTime(0),
-        evidence: Vec::new(),
-    };
-    node.state.verdicts.insert("b".parse().unwrap(), record);
-    node.state.writers.clear();
-
-    node.state.format = Format::EXCLUSIONS;
-    assert_eq!(node.after(1, [Denied, Primary]), "b -a:1");
-    node.state.format = Format::NEWEST;
-    assert_eq!(node.after(1, [Denied, Primary]), "Wait -a:1");
 }

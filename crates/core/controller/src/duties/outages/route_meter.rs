@@ -43,10 +43,11 @@ impl RouteMeter {
         meter
     }
 
-    /// Returns the start of a route's running outage, if that is known.
-    pub(super) fn down_since(&self, route: &RouteId) -> Option<WallTime> {
-        let outage = &self.running.get(route)?.outage;
-        (!outage.is_lower_bound).then_some(outage.began)
+    /// Returns the start of each running outage whose start was seen.
+    pub(super) fn starts(&self) -> impl Iterator<Item = (&RouteId, WallTime)> {
+        let running = self.running.iter();
+        let seen = running.filter(|(_, it)| !it.outage.is_lower_bound);
+        seen.map(|(route, it)| (route, it.outage.began))
     }
 
     /// Returns the outages whose start or end is to be recorded now. While the whole address is not

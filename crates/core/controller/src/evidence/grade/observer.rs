@@ -151,13 +151,6 @@ impl<'a> Observer<'a> {
             }
             (_, Some(quality)) => *quality,
             (OutsideView::Answered { .. }, None) => PathQuality::Good,
-            // An older node names one port, and probes the others only while the first responds.
-            (
-                OutsideView::Silent {
-                    port: Some(named), ..
-                },
-                None,
-            ) if *named != port && Some(*named) != self.ip.probe_port() => PathQuality::Good,
             _ if self.results.has_reached => PathQuality::Silent,
             _ => PathQuality::Unreached,
         }

@@ -670,11 +670,8 @@ impl<'a> Outside<'a> {
             return Outside::of(&self.view, real).was_ever_reached(port);
         }
 
-        // Every verification needs the first port, and that of an older node needs all.
-        let is_verified = || {
-            self.ip.probe_port() == Some(port)
-                || self.observers.iter().all(|it| it.results.ports.is_empty())
-        };
+        // Every verification needs the first port.
+        let is_verified = self.ip.probe_port() == Some(port);
         let mut moves = self
             .view
             .state
@@ -685,8 +682,7 @@ impl<'a> Outside<'a> {
         self.observers
             .iter()
             .any(|it| it.at_address(Probe::Port(port)) != PathQuality::Unreached)
-            || (is_verified()
-                && moves.any(|made| matches!(made.ended, Some((_, Outcome::Verified)))))
+            || (is_verified && moves.any(|made| matches!(made.ended, Some((_, Outcome::Verified)))))
     }
 
     /// A client on the segment does not prove the way through the router.

@@ -112,7 +112,7 @@ fn start(view: &View<'_>, symptoms: &[Symptom]) -> Option<WallTime> {
     });
     let down_routes = symptoms.iter().filter_map(|it| it.alarm()?.route());
     let of_routes =
-        down_routes.filter_map(|route| view.leader_term.duties.outages.route_down_since(&route));
+        down_routes.filter_map(|route| view.leader_term.running_outages.route_down_since(&route));
     let verdicts = symptoms.iter().filter_map(|it| match it {
         Symptom::Unhealthy(site) => Some(view.health(site).changed),
         _ => None,
@@ -132,7 +132,7 @@ fn start(view: &View<'_>, symptoms: &[Symptom]) -> Option<WallTime> {
             .unwrap_or(view.now);
         (since > view.settled_at() + alarms::delay(view) / 4).then(|| view.wall_at(since))
     };
-    down.and_then(|ip| view.leader_term.duties.outages.down_since(ip, view.wall()))
+    down.and_then(|ip| view.leader_term.running_outages.down_since(ip, view.wall()))
         .or_else(|| of_routes.max())
         .or_else(|| verdicts.max())
         .or_else(of_alarm)
@@ -248,6 +248,7 @@ fn concerns(
         Cause::NoFailover(_)
         | Cause::Withdrawn(_)
         | Cause::Stopped { .. }
+        | Cause::OldFormat(_)
         | Cause::Paused
         | Cause::Cached { .. }
         | Cause::Unstarted(_)

@@ -6,6 +6,7 @@ use crate::evidence::view::View;
 use crate::feedback::notice::{Alarm, Drift, Obstacle};
 use crate::feedback::{alarms, certificates};
 use crate::moves::placement;
+use crate::report::CertificateFault;
 use crate::report::FaultKind;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FloatingIpName, NodeId, SiteName, UpstreamName, Verdict};
@@ -103,8 +104,7 @@ fn failure(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Failure> {
     };
     let has_lasted = view
         .leader_term
-        .duties
-        .outages
+        .running_outages
         .down_since(&ip.name, view.wall())
         .is_some();
     (has_lasted || !matches!(failure, Failure::Vacant(Some(_)))).then_some(failure)
@@ -186,6 +186,14 @@ impl Symptom {
     /// Returns the address that the symptom is about.
     pub(super) fn ip(&self) -> Option<&FloatingIpName> {
         self.unserved().or_else(|| self.alarm()?.ip())
+    }
+
+    /// Returns the fault of a node's certificates, if that keeps the node from serving.
+    pub(super) fn certificate_fault(&self, view: &View<'_>) -> Option<CertificateFault> {
+        let (node, _) = self.node_fault()?;
+        let has_tls = !view.ip(self.ip()?)?.tls_ports.is_empty();
+        let fault = view.contact(node).heard()?.certificate_fault;
+        fault.filter(|_| has_tls && self.evidence(view) == Some(Evidence::Unable))
     }
 
     /// Returns the source of a node's fault.

@@ -1,7 +1,7 @@
 //! The place in the manual that explains the repair of each problem.
 
 use crate::feedback::problems::{Cause, Problem};
-use twinsite_model::released_text::NodeFaultSubject;
+use crate::report::CertificateFault;
 
 /// Returns the runbook of an alarm or another condition, by its name.
 pub(super) fn named(name: &str) -> String {
@@ -17,6 +17,7 @@ pub(super) fn named(name: &str) -> String {
 
 pub(super) fn of(problem: &Problem) -> String {
     named(match &problem.cause {
+        Cause::OldFormat(_) => return "docs/guides/upgrade.md#from-an-older-version".to_owned(),
         Cause::NoFailover(_) => "no-standby",
         Cause::Paused => "paused",
         Cause::Missing { .. } | Cause::Stopped { .. } | Cause::Withdrawn(_) => "redundancy-lost",
@@ -26,11 +27,10 @@ pub(super) fn of(problem: &Problem) -> String {
         Cause::Upstreams { .. } if problem.conditions.is_empty() => "upstream-unhealthy",
         Cause::Upstreams { .. } => "site-unhealthy",
         Cause::Unstarted(_) => "upstream-unhealthy",
-        Cause::NodeFault { why, .. }
-            if NodeFaultSubject::of(why) == NodeFaultSubject::ExpiredCertificate =>
-        {
-            "certificate-expires"
-        }
+        Cause::NodeFault {
+            certificate: Some(CertificateFault::Expired),
+            ..
+        } => "certificate-expires",
         Cause::NodeFault { .. } => "node-unable",
         Cause::Vacant(_) | Cause::Cached { .. } => "not-served",
         Cause::Alarm(alarm) => alarm.as_str(),

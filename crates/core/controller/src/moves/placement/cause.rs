@@ -8,7 +8,6 @@ use crate::moves::owner_state::{self, OwnerState};
 use crate::moves::rules::{self};
 use crate::report::report_interval;
 use std::time::Duration;
-use twinsite_model::released_text;
 use twinsite_model::spec::{Failback, FloatingIpSpec};
 use twinsite_model::{BootTime, Owner, Reason};
 
@@ -42,6 +41,12 @@ impl Cause {
             unserved: false,
             difference: None,
         }
+    }
+
+    /// Whether only probes from outside show the fault, so that a move may not help.
+    pub(super) fn is_attempt(&self) -> bool {
+        let found = self.difference.as_ref();
+        found.is_some_and(|found| found.flaw.evidence.is_from_observers())
     }
 
     /// Whether the address, or one of its ports or routes, serves no client.
@@ -149,7 +154,8 @@ fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<C
         ),
     };
     if is_from_observers {
-        cause.evidence.push(released_text::ATTEMPT.to_owned());
+        let caveat = "only probes from outside show this fault";
+        cause.evidence.push(caveat.to_owned());
     }
 
     Some(Cause {

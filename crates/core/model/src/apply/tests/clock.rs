@@ -63,25 +63,12 @@ fn a_repeated_correction_changes_nothing() {
     assert_eq!(cluster.state, before);
 }
 
-#[test]
-fn a_correction_needs_its_format() {
-    let mut cluster = Cluster::new();
-    cluster.state.format = Format::SCALE;
-    let refused = cluster
-        .propose(Command::CorrectClock {
-            after: 0,
-            to: WallTime(5),
-        })
-        .result;
-    assert_eq!(refused, Err(Refusal::FormatTooNew(Format::FOUNDING)));
-}
-
 proptest! {
     /// The debug output shows every stored time, so this test fails for a field that the correction
     /// omits.
     #[test]
     fn a_correction_backwards_reaches_every_stored_time(state in arbitrary::state()) {
-        let mut state = State { format: Format::FOUNDING, revision: Revision(0), ..state };
+        let mut state = State { format: Format(14), revision: Revision(0), ..state };
         let correction = Command::CorrectClock { after: state.clock_corrections, to: WallTime(0) };
         state.apply(1, &Proposal::by_controller(WallTime(u64::MAX), correction));
         let text = format!("{state:?}");

@@ -2,8 +2,8 @@
 
 use super::super::DrillBlock;
 use super::{
-    Cluster, Command, Effect, Event, Format, Incarnation, NodeId, OperationKind, Refusal, Step,
-    WallTime, finish, ip, record_incarnation, samples,
+    Cluster, Command, Event, Format, Incarnation, NodeId, OperationKind, Refusal, Step, WallTime,
+    finish, ip, samples,
 };
 use crate::drill::{
     DRILL_LENGTH_MAX, DRILL_TEXT_BYTES_MAX, DRILLS_MAX, DrillOutcome, SUMMARY_BYTES_MAX,
@@ -287,28 +287,5 @@ fn the_history_is_bounded() {
             .drills
             .iter()
             .is_sorted_by_key(|record| record.id)
-    );
-}
-
-#[test]
-fn an_older_format_rejects_drills() {
-    let mut cluster = Cluster::in_format(Format::FIRST);
-    let command = begin(&cluster, MINUTE);
-    cluster.refused(command, &Refusal::FormatTooNew(Format::DRILLS));
-    let with_windows = Command::ApplySpec {
-        spec: Arc::new(samples::spec_with_windows()),
-    };
-    cluster.refused(with_windows.clone(), &Refusal::FormatTooNew(Format::DRILLS));
-
-    // A new cluster cannot raise its format before it has a specification.
-    let mut new = Cluster {
-        state: crate::State::default(),
-        index: 0,
-        wall: 0,
-    };
-    new.done(with_windows);
-    assert_eq!(
-        new.propose(record_incarnation(1, 10)).result,
-        Ok(Effect::Done)
     );
 }

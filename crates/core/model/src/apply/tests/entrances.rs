@@ -40,10 +40,10 @@ fn an_entrance_waits_for_the_replacement_of_its_node() {
         by: "alice".to_owned(),
         ..Proposal::by_controller(WallTime(2_000), Command::RetireNode { node: NodeId(3) })
     };
-    let released = with_entrance(Format::EXCLUSIONS).apply(&retire);
+    let released = with_entrance(Format(17)).apply(&retire);
     assert!(matches!(released.result, Err(Refusal::SpecInvalid(_))));
 
-    let mut cluster = with_entrance(Format::ROUTE_OUTAGES);
+    let mut cluster = with_entrance(Format(18));
     let mut node = cluster.state.wanted_spec().unwrap().nodes[2].clone();
     cluster.apply(&retire).result.unwrap();
     let for_hosts = cluster.state.wanted_spec().unwrap().without_orphans();
@@ -58,9 +58,8 @@ fn an_entrance_waits_for_the_replacement_of_its_node() {
 #[test]
 fn only_an_operator_ends_the_connections_of_a_draining_entrance() {
     let second = "second".parse().unwrap();
-    assert_eq!(close(true, true).required_format(), Format::ROUTE_OUTAGES);
 
-    let mut cluster = with_entrance(Format::ROUTE_OUTAGES);
+    let mut cluster = with_entrance(Format(18));
     cluster.done(close(true, true));
     cluster.unchanged(close(true, true));
     cluster.unchanged(close(false, false));

@@ -524,8 +524,8 @@ fn history_keeps_the_newest() {
 #[test]
 fn a_busy_address_does_not_displace_the_last_moves_of_the_others() {
     for (format, length, kept) in [
-        (Format::API, HISTORY_MAX, 0),
-        (Format::SCALE, 400, HISTORY_PER_ADDRESS),
+        (Format(12), HISTORY_MAX, 0),
+        (Format(13), 400, HISTORY_PER_ADDRESS),
     ] {
         let mut cluster = Cluster::new();
         cluster.state.format = format;

@@ -74,14 +74,11 @@ fn a_withdrawal_is_idempotent_and_permanent() {
         cluster.propose(withdraw("a1")).result,
         Ok(Effect::Unchanged)
     );
-
-    let mut older = Cluster::in_format(Format::FIRST);
-    older.refused(withdraw("a1"), &Refusal::FormatTooNew(Format::AVAILABILITY));
 }
 
 #[test]
 fn a_removed_node_keeps_its_name() {
-    for (format, name) in [(Format::GATEWAY, "node 2"), (Format::RECORDS, "gra-2")] {
+    for (format, name) in [(Format(15), "node 2"), (Format(16), "gra-2")] {
         let mut cluster = Cluster::new();
         cluster.state.format = format;
         cluster.done(Command::RetireNode { node: NodeId(2) });
@@ -107,7 +104,7 @@ fn member_command(
         0 => return (Command::RetireNode { node: member.id }, "admin ada"),
         // A forced recovery removes nodes without validation.
         1 if known.nodes.len() > 1 => {
-            return (Command::RetireNode { node: member.id }, "node sbg-1");
+            return (Command::RetireLostNode { node: member.id }, "node sbg-1");
         }
         1 | 2 => {
             return (
@@ -187,43 +184,6 @@ fn only_the_cluster_may_leave_a_server_without_its_node() {
 }
 
 #[test]
-fn a_format_needs_only_the_members_that_have_started_if_they_are_a_majority() {
-    let raise = |started: &[(u64, Format)], format: Format| {
-        let mut cluster = Cluster::in_format(Format::FIRST);
-        cluster
-            .state
-            .nodes
-            .retain(|node, _| started.iter().any(|(id, _)| *id == node.0));
-        for (node, format_max) in started {
-            cluster
-                .state
-                .nodes
-                .get_mut(&NodeId(*node))
-                .unwrap()
-                .format_max = *format_max;
-        }
-
-        cluster
-            .propose(Command::RaiseFormat { format })
-            .result
-            .is_ok()
-    };
-
-    let new = Format::EXCLUSIONS;
-    let old = Format::RECORDS;
-    assert!(raise(&[(1, new), (2, new), (3, new)], new));
-    assert!(
-        !raise(&[(1, new), (2, new)], new),
-        "the others are needed for a quorum"
-    );
-    assert!(!raise(&[(1, new), (2, new), (3, new), (4, old)], new));
-    assert!(
-        !raise(&[(1, new), (2, new), (3, new)], old),
-        "an older program refuses this entry"
-    );
-}
-
-#[test]
 fn an_exclusion_exposes_the_shared_secrets_from_its_format_on() {
     let withdraw = Command::WithdrawCertificate {
         serial: "b7".parse().unwrap(),
@@ -231,7 +191,7 @@ fn an_exclusion_exposes_the_shared_secrets_from_its_format_on() {
     };
 
     for command in [withdraw, Command::RetireNode { node: NodeId(4) }] {
-        for format in [Format::RECORDS, Format::EXCLUSIONS] {
+        for format in [Format(16), Format(17)] {
             let mut cluster = Cluster::new();
             cluster.state.format = format;
             cluster.state.acme = samples::state_with_acme().acme;
@@ -248,7 +208,7 @@ fn an_exclusion_exposes_the_shared_secrets_from_its_format_on() {
                 .any(|account| account.is_key_exposed);
             assert_eq!(
                 [cluster.state.ticket_keys.is_empty(), is_exposed],
-                [format == Format::EXCLUSIONS; 2]
+                [format == Format(17); 2]
             );
         }
     }

@@ -164,6 +164,7 @@ impl Draft {
                 target: node,
                 target_incarnation: incarnation,
                 detection: Duration::ZERO,
+                is_attempt: false,
                 overrides: Vec::new(),
             },
             9 => Command::StartStep {
@@ -357,7 +358,7 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
         );
     }
 
-    if after.format >= Format::AVAILABILITY {
+    if after.format >= Format(9) {
         held_addresses_stay(before, after);
     } else if let (Some(was), Some(is)) = (&before.spec, &after.spec) {
         let same = |ip: &&FloatingIpSpec| {
@@ -501,7 +502,7 @@ proptest! {
             if number == restart {
                 replica = decode_state(&encode_state(&replica)).unwrap();
             }
-            let read = decode_proposal(&encode_proposal(&proposal)).unwrap();
+            let read = decode_proposal(&encode_proposal(&proposal, before.format)).unwrap();
             prop_assert_eq!(&applied, &replica.apply(index, &read));
             prop_assert_eq!(&state, &replica);
         }

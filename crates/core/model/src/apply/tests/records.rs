@@ -297,7 +297,6 @@ fn most_commands_need_a_specification() {
     );
 
     cluster.refused(Command::RetireNode { node: NodeId(1) }, &Refusal::NoSpec);
-    cluster.refused(Command::RaiseFormat { format: Format(2) }, &Refusal::NoSpec);
     cluster.refused(record_incarnation(1, 1), &Refusal::NoSpec);
     cluster.refused(verdict("gra-meet-1", Verdict::Healthy), &Refusal::NoSpec);
     cluster.refused(

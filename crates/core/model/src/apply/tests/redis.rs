@@ -35,6 +35,7 @@ fn begin(from: u64, to: Option<u64>) -> Command {
     Command::Redis(RedisCommand::Begin {
         from,
         to,
+        kind: crate::RedisSwitchKind::Ordinary,
         why: "asked".to_owned(),
     })
 }

@@ -63,7 +63,7 @@ fn an_id_is_rejected_for_another_call_or_caller() {
 
 #[test]
 fn a_retry_across_the_upgrade_is_recognised() {
-    let mut cluster = Cluster::in_format(Format::WEB);
+    let mut cluster = Cluster::in_format(Format(11));
     let request = RequestId::new("job-7");
     let first = cluster
         .apply(&Proposal {
@@ -77,16 +77,6 @@ fn a_retry_across_the_upgrade_is_recognised() {
     assert_eq!(
         call(&mut cluster, "ada", pause()).result,
         Ok(Effect::Repeated(first))
-    );
-}
-
-#[test]
-fn an_older_format_has_no_preconditions() {
-    let mut cluster = Cluster::in_format(Format::FIRST);
-    assert!(cluster.state.object_revisions.is_empty());
-    assert_eq!(
-        pause_if(&mut cluster, &StateObject::Spec, Revision(1)),
-        Err(Refusal::FormatTooNew(Format::API))
     );
 }
 

@@ -77,7 +77,7 @@ fn replacing_a_pin_requires_its_current_upstream() {
 /// meantime.
 #[test]
 fn a_room_remembers_the_revision_that_placed_it_there() {
-    let mut cluster = Cluster::in_format(Format::DRILLS);
+    let mut cluster = Cluster::in_format(Format(3));
     let token = cluster.state.session_token();
     let early = place(&mut cluster, pin(ROOM, "gra-meet-1", None, token));
     assert_eq!(early.placed, None, "an older program could not report it");

@@ -331,6 +331,7 @@ fn a_graceful_stop_does_not_count_as_a_failure() {
         target,
         target_incarnation,
         detection: Duration::ZERO,
+        is_attempt: false,
         overrides: overrides.clone(),
     };
 
@@ -412,7 +413,7 @@ fn the_specification_history_is_bounded_in_bytes() {
 
 #[test]
 fn the_last_specification_is_kept_at_any_size() {
-    for (format, kept) in [(Format::API, 0), (Format::SCALE, 1)] {
+    for (format, kept) in [(Format(12), 0), (Format(13), 1)] {
         let mut cluster = Cluster::new();
         cluster.state.format = format;
         cluster.done(changed(&cluster, |spec| {
@@ -428,7 +429,7 @@ fn the_last_specification_is_kept_at_any_size() {
 #[test]
 fn more_than_a_hundred_nodes_need_the_format_that_allows_them() {
     let mut cluster = Cluster::new();
-    cluster.state.format = Format::API;
+    cluster.state.format = Format(12);
     let with_nodes = |cluster: &Cluster, count: usize| {
         changed(cluster, |spec| {
             let first = spec.nodes[0].clone();
@@ -445,9 +446,9 @@ fn more_than_a_hundred_nodes_need_the_format_that_allows_them() {
     cluster.done(with_nodes(&cluster, 100));
     cluster.refused(
         with_nodes(&cluster, 101),
-        &Refusal::FormatTooNew(Format::SCALE),
+        &Refusal::FormatTooNew(Format(13)),
     );
-    cluster.state.format = Format::SCALE;
+    cluster.state.format = Format(13);
     cluster.done(with_nodes(&cluster, 101));
 }
 

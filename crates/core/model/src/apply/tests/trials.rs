@@ -54,12 +54,12 @@ fn a_failed_trial_is_undone_once() {
 
 #[test]
 fn format_17_never_undoes_a_later_change() {
-    let (mut cluster, undo) = on_trial_in(Format::EXCLUSIONS);
+    let (mut cluster, undo) = on_trial_in(Format(17));
     cluster.done(Command::ApplySpec { spec: with_rise(8) });
     cluster.unchanged(undo);
     assert_eq!(result(&cluster), (Some(TrialOutcome::Superseded), 8));
 
-    let (mut cluster, undo) = on_trial_in(Format::EXCLUSIONS);
+    let (mut cluster, undo) = on_trial_in(Format(17));
     cluster.done(try_spec(with_rise(9)));
     cluster.unchanged(undo);
     assert_eq!(result(&cluster), (None, 9));

@@ -2,7 +2,7 @@
 
 use super::{Cluster, verdict};
 use crate::samples::{spec_with_database, upstream};
-use crate::{ClusterSpec, Command, Format, Refusal, RouteName, Verdict};
+use crate::{ClusterSpec, Command, Refusal, RouteName, Verdict};
 use std::sync::Arc;
 
 fn route() -> RouteName {
@@ -73,11 +73,4 @@ fn a_new_address_inherits_neither_verdict_nor_role() {
 
     assert_eq!(cluster.state.verdict(&upstream("two")), Verdict::Unknown);
     assert_eq!(cluster.state.writer(&route()), None);
-}
-
-#[test]
-fn an_older_format_refuses_the_new_keys() {
-    let mut cluster = Cluster::new();
-    cluster.state.format = Format::EXCLUSIONS;
-    cluster.refused(apply(|_| {}), &Refusal::FormatTooNew(Format::ROUTE_OUTAGES));
 }

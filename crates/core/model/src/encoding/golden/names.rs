@@ -1,4 +1,5 @@
-//! Everything that a format can store, by name: `golden/names/v14.txt` and so on.
+//! Everything that a format can store, by name: `golden/names/vN.txt`, for the two formats in
+//! use.
 //!
 //! An older node stops at an entry with an unknown name. So a new key, value, command or field
 //! needs a new format.
@@ -135,7 +136,7 @@ fn first_format(key: &str) -> Option<Format> {
                 return None;
             };
             has_key(&serde_json::to_value(&spec).unwrap(), &parts, wanted)
-                .then(|| spec.required_format())
+                .then(|| Command::ApplySpec { spec }.required_format())
         });
     formats.min()
 }
@@ -166,26 +167,18 @@ fn a_new_name_needs_a_new_format() {
 
 #[test]
 fn a_specification_with_a_new_key_requires_its_format() {
-    assert_eq!(first_format("floating_ip.gateway"), Some(Format::FOUNDING));
-    assert_eq!(
-        first_format("route.sticky=websocket"),
-        Some(Format::MEETINGS)
-    );
+    let known = first_format("route.sticky=websocket");
+    assert_eq!(known, Some(Format::FIRST));
 
-    // The lists begin with that format.
-    for format in (Format::FIRST.0..=Format::NEWEST.0).filter(|format| *format > Format::FOUNDING.0)
-    {
-        let before = stored(format - 1).unwrap();
-        let after = stored(format).unwrap();
-        for key in after
-            .difference(&before)
-            .filter_map(|name| name.strip_prefix("spec."))
-        {
-            assert_eq!(
-                first_format(key),
-                Some(Format(format)),
-                "{key}: see golden/README.md"
-            );
-        }
+    let before = stored(Format::PREVIOUS.0).unwrap();
+    let after = stored(Format::NEWEST.0).unwrap();
+    let added = after.difference(&before);
+    for key in added.filter_map(|name| name.strip_prefix("spec.")) {
+        let required = first_format(key);
+        assert_eq!(
+            required,
+            Some(Format::NEWEST),
+            "{key}: see golden/README.md"
+        );
     }
 }

@@ -82,18 +82,4 @@ impl MatchSpec {
             .chain(self.all.iter().flat_map(Self::required_tables))
             .collect()
     }
-
-    /// Whether it uses a setting of [`Format::WEB`](crate::Format::WEB).
-    pub(crate) fn is_of_format_11(&self) -> bool {
-        let headers = BTreeMap::new();
-        let query = BTreeMap::new();
-        !Self {
-            methods: Vec::new(),
-            scheme: None,
-            headers,
-            query,
-            ..self.clone()
-        }
-        .is_any()
-    }
 }

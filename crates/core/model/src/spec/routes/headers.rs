@@ -130,10 +130,6 @@ impl HeaderEdits {
             .flat_map(BTreeMap::values);
         values.chain(self.replace.iter().map(|replacement| &replacement.replace))
     }
-
-    pub(crate) fn is_of_format_11(&self) -> bool {
-        !self.default.is_empty() || !self.replace.is_empty()
-    }
 }
 
 #[cfg(test)]

@@ -152,35 +152,6 @@ impl RouteSpec {
         self.is_closed() && (self.path != "/*" || tables.any(names_paths))
     }
 
-    /// Whether it uses a setting of [`Format::ROUTES`](crate::Format::ROUTES).
-    pub(crate) fn is_of_format_5(&self) -> bool {
-        let changes = [&self.request_headers, &self.response_headers]
-            .into_iter()
-            .any(|edits| !edits.is_empty());
-        changes
-            || !self.compress.is_empty()
-            || !self.matches.is_any()
-            || self.redirect.is_some()
-            || self.respond.is_some()
-    }
-
-    /// Whether it uses a setting of [`Format::WEB`](crate::Format::WEB).
-    pub(crate) fn is_of_format_11(&self) -> bool {
-        self.normalize_path
-            || self.matches.is_of_format_11()
-            || self.strip_prefix.is_some()
-            || !self.rewrite.is_empty()
-            || self.files.is_some()
-            || self.hash_key.is_some()
-            || !self.upgrades.is_empty()
-            || self.body_bytes_max.is_some()
-            || !self.eject_status.is_empty()
-            || self.eject_latency.is_some()
-            || self.request_headers.is_of_format_11()
-            || self.response_headers.is_of_format_11()
-            || self.templates().any(Template::is_of_format_11)
-    }
-
     /// Returns the templates that are evaluated once the route has matched.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
         let edits = self

@@ -148,17 +148,6 @@ impl Template {
         }
     }
 
-    /// Whether it uses a variable of [`Format::WEB`](crate::Format::WEB).
-    pub(crate) fn is_of_format_11(&self) -> bool {
-        use Variable::{Capture, OriginalPath, OriginalQuery, OriginalUri, Upstream};
-        self.variables().any(|it| {
-            matches!(
-                it,
-                OriginalUri | OriginalPath | OriginalQuery | Capture(_) | Upstream
-            )
-        })
-    }
-
     /// Renders the template. `write` appends the value of each variable.
     pub fn render(&self, mut write: impl FnMut(&Variable, &mut String)) -> String {
         let mut text = String::new();
@@ -190,12 +179,6 @@ impl Template {
         from: D,
     ) -> Result<Self, D::Error> {
         Self::of_body(&String::deserialize(from)?).map_err(serde::de::Error::custom)
-    }
-
-    pub(crate) fn has_line_break(&self) -> bool {
-        self.parts
-            .iter()
-            .any(|part| matches!(part, Part::Text(text) if text.contains(['\r', '\n'])))
     }
 
     /// Splits a text into literal parts and `{variables}`. Rejects an overlong text, an unmatched

@@ -170,7 +170,6 @@ fn check_media(spec: &ClusterSpec, findings: &mut Findings) {
 
 #[cfg(test)]
 mod tests {
-    use crate::format::Format;
     use crate::spec::{from_toml, to_toml};
 
     const CLUSTER: &str = r#"
@@ -210,7 +209,6 @@ mod tests {
 
         assert!(ip.record_names().eq(["meet.example.org", "example.org"]));
         assert_eq!(ip.main_address_at(&spec.nodes[0]), "192.0.2.1".parse().ok());
-        assert_eq!(spec.required_format(), Format::MOVE_RESULTS);
         assert_eq!(from_toml(&to_toml(&spec).unwrap()).unwrap(), spec);
     }
 

@@ -263,7 +263,7 @@ async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
 /// soon.
 pub(crate) async fn expiry_warnings(client: &Client, file: Option<&Path>) -> Vec<String> {
     let now = TokioRuntime::wall_now();
-    // An older node lacks this call, and a node without a leader knows no other node's certificate.
+    // A node without a leader knows no other node's certificate.
     let known = client.certificates().await.unwrap_or_default();
     let own = ClientFile::find(file)
         .ok()

@@ -5,7 +5,7 @@ use crate::output;
 use serde_json::{Value, json};
 use twinsite_api::v1;
 use twinsite_model::spec::{NodeKind, SessionStoreKind};
-use twinsite_model::{ClusterSpec, Format, NodeId};
+use twinsite_model::{ClusterSpec, NodeId};
 
 /// The connections and the secrets of one node.
 pub(super) struct NodeRemains {
@@ -51,7 +51,6 @@ impl NodeRemains {
         let receiving =
             reaching.filter(|name| owned.iter().chain(&fixed).all(|ip| ip.name != *name));
 
-        let format = Format(response.state.as_ref().map_or(0, |state| state.format));
         let kind = spec.node(node).map(|node| node.kind);
         Self {
             name: name.to_owned(),
@@ -63,7 +62,7 @@ impl NodeRemains {
             } else {
                 Some(0)
             },
-            secrets: secrets(spec, kind.unwrap_or(NodeKind::Proxy), format),
+            secrets: secrets(spec, kind.unwrap_or(NodeKind::Proxy)),
         }
     }
 
@@ -132,15 +131,8 @@ impl NodeRemains {
 
 /// Returns the secrets that a node of this kind has. The specification decides, because the host
 /// may not respond, or may lie.
-fn secrets(spec: &ClusterSpec, kind: NodeKind, format: Format) -> Vec<Secret> {
-    let automatic = |or_else| {
-        if format >= Format::EXCLUSIONS {
-            "the cluster replaces this itself"
-        } else {
-            or_else
-        }
-    };
-
+fn secrets(spec: &ClusterSpec, kind: NodeKind) -> Vec<Secret> {
+    let automatic = "the cluster replaces this itself";
     let has_acme = kind.serves() && spec.acme.is_some();
     let has_dns = has_acme && spec.acme.as_ref().is_some_and(|acme| acme.dns.is_some());
     let has_provider = has_dns || spec.floating_ips.iter().any(|ip| ip.provider.needs_calls());
@@ -149,16 +141,8 @@ fn secrets(spec: &ClusterSpec, kind: NodeKind, format: Format) -> Vec<Secret> {
 
     let has_route_secrets = spec.routes.iter().any(|route| route.basic_auth.is_some());
     let all = [
-        (
-            spec.speaks_tls(),
-            "TLS session ticket keys",
-            automatic("they expire within 36 hours"),
-        ),
-        (
-            has_acme,
-            "ACME account key",
-            automatic("upgrade all nodes; the next removal or withdrawal then replaces it"),
-        ),
+        (spec.speaks_tls(), "TLS session ticket keys", automatic),
+        (has_acme, "ACME account key", automatic),
         (
             has_acme,
             "HTTPS private keys",
@@ -261,7 +245,6 @@ mod tests {
         }];
         let response = v1::GetStateResponse {
             state: Some(v1::State {
-                format: Format::NEWEST.0,
                 floating_ips,
                 ..v1::State::default()
             }),

@@ -21,7 +21,7 @@ pub(super) async fn retire(
     let deadline = Instant::now() + FOLLOW_MAX;
     loop {
         let answer = client.retire_node(node).await?;
-        if answer.done || !is_member(client, node).await {
+        if answer.done {
             return Ok(Revision(answer.revision));
         }
         if Instant::now() >= deadline {
@@ -32,11 +32,4 @@ pub(super) async fn retire(
         }
         sleep(ASK_EVERY).await;
     }
-}
-
-/// Whether the leader counts a node as a member. Needed because older versions do not report that a
-/// removal is done.
-async fn is_member(client: &Client, node: NodeId) -> bool {
-    let health = client.state().await.ok().and_then(|answer| answer.health);
-    health.is_none_or(|health| health.members.iter().any(|member| member.id == node.0))
 }

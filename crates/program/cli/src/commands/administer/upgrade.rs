@@ -44,17 +44,13 @@ pub(crate) async fn run(command: &UpgradeCommand) -> Result<Exit, CliError> {
     done(command.client(), Revision(finished.revision), &text)
 }
 
-/// Names the nodes that cannot read the newest format among the nodes. A leader of an old version
-/// could not explain that itself.
+/// Names the nodes that cannot read the newest format among the nodes.
 fn older_nodes(nodes: &[v1::NodeState]) -> Option<String> {
     let format = |node: &v1::NodeState| Format::of_version(&node.version);
     let newest = nodes.iter().filter_map(format).max()?;
-
-    // No version before this format has the call.
-    let needed = newest.max(Format::MOVE_RESULTS);
     let older = nodes
         .iter()
-        .filter(|node| format(node).is_some_and(|format| format < needed));
+        .filter(|node| format(node).is_some_and(|format| format < newest));
     let older: Vec<_> = older
         .map(|node| format!("{} runs {}", node.name, node.version))
         .collect();

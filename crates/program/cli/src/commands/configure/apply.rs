@@ -1,6 +1,6 @@
 //! `twinsite apply`: shows the changes in a specification file, then commits them.
 
-use super::port_warnings::{older_hosts, port_warnings};
+use super::port_warnings::port_warnings;
 use super::reverted::{self, RevertedChange, SpecHistoryEntry};
 use super::spec_arguments::ApplyArguments;
 use super::trial::{self, TrialRequest};
@@ -13,15 +13,11 @@ use crate::format::ago;
 use crate::output;
 use serde_json::json;
 use twinsite_api::describe::describe_trial;
-use twinsite_api::{ApiError, Client, ErrorReason, convert, v1};
+use twinsite_api::{Client, ErrorReason, convert, v1};
 use twinsite_model::spec::diff::{Change, changes};
 use twinsite_model::spec::{self, ClusterSpec, SpecError, validate};
-use twinsite_model::{Format, Revision, Trial, WallTime};
+use twinsite_model::{Revision, Trial, WallTime};
 use twinsite_node_config::config::read_cluster_text;
-
-/// Maximum number of attempts at a cluster without object revisions, when unrelated state changes
-/// keep advancing the revision.
-const TRIES: usize = 10;
 
 /// Shows the changes and applies them, unless this is a dry run.
 pub(crate) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
@@ -87,10 +83,6 @@ pub(crate) async fn propose_spec(
 ) -> Result<Exit, CliError> {
     let wanted = proposed.wanted;
     let (former, seen) = committed_spec(client).await?;
-    if let Some(request) = proposed.trial {
-        trial::require_format(seen.format, request)?;
-    }
-
     let revision = seen.state;
     let found = changes(&former, wanted);
 
@@ -98,7 +90,7 @@ pub(crate) async fn propose_spec(
         if found.is_empty() {
             describe_trial(running)
         } else {
-            trial::warning(running, seen.format, proposed.trial.is_some())
+            trial::warning(running, proposed.trial.is_some())
         }
     });
 
@@ -119,28 +111,16 @@ pub(crate) async fn propose_spec(
         }
     };
 
-    let warnings: Vec<_> = validate::warnings(wanted)
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    let mut of_ports = port_warnings(client, &former, wanted, json_of(wanted)).await;
-    of_ports.extend(older_hosts(&former, wanted, &seen.nodes));
+    let of_ports = port_warnings(client, &former, wanted, json_of(wanted)).await;
 
     if dry_run {
         let checked = client.check_spec(&json_of(wanted), proposed.force).await?;
         let refusal = Some(checked.refusal).filter(|refusal| !refusal.is_empty());
 
-        // An older cluster returns only the refusal.
-        let (found, mut warnings) = if checked.spec_revision == 0 {
-            (found, warnings)
-        } else {
-            let change = |v1::SpecChange { key, before, after }| Change { key, before, after };
-            (
-                checked.changes.into_iter().map(change).collect(),
-                checked.warnings,
-            )
-        };
+        let change = |v1::SpecChange { key, before, after }| Change { key, before, after };
+        let found = checked.changes.into_iter().map(change).collect();
 
+        let mut warnings = checked.warnings;
         warnings.extend(of_ports);
         warnings.extend(trial_warning);
         return preview(
@@ -161,7 +141,8 @@ pub(crate) async fn propose_spec(
         .await
         .unwrap_or_default();
     let mut warnings = if checked.spec_revision == 0 {
-        warnings
+        let own = validate::warnings(wanted);
+        own.iter().map(ToString::to_string).collect()
     } else {
         checked.warnings
     };
@@ -182,7 +163,7 @@ pub(crate) async fn propose_spec(
         }
     }
 
-    let applied = apply(client, &former, proposed, seen).await?;
+    let applied = apply(client, proposed, seen.spec).await?;
     let text = format!("applied: {}", format_change_count(&found));
     match proposed.trial {
         Some(request) => trial::follow(client, arguments, request, applied, &text).await,
@@ -193,31 +174,25 @@ pub(crate) async fn propose_spec(
 /// The revisions at which a specification was read.
 struct ReadRevisions {
     state: Revision,
-    /// The specification's own revision; `None` if the cluster is too old to check it.
-    spec: Option<Revision>,
-    format: Format,
+    /// The specification's own revision.
+    spec: Revision,
     /// The trial that was running.
     trial: Option<Trial>,
-    /// The nodes, with their versions.
-    nodes: Vec<v1::NodeState>,
 }
 
 /// Returns the committed specification and the revisions at which it was read.
 async fn committed_spec(client: &Client) -> Result<(ClusterSpec, ReadRevisions), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
     let spec = stored_spec(&state.spec_json)?;
-    let own = (state.format >= Format::API.0).then_some(Revision(state.spec_revision));
     Ok((
         spec,
         ReadRevisions {
             state: Revision(state.revision),
-            spec: own,
-            format: Format(state.format),
+            spec: Revision(state.spec_revision),
             trial: state
                 .trial
                 .map(convert::trial)
                 .filter(|trial| trial.outcome.is_none()),
-            nodes: state.nodes,
         },
     ))
 }
@@ -328,60 +303,34 @@ fn format_change_count(found: &[Change]) -> String {
     }
 }
 
-/// Applies exactly the changes that were shown. Fails if the specification has changed since then.
+/// Applies the specification, unless another one has replaced that of `revision`.
 async fn apply(
     client: &Client,
-    former: &ClusterSpec,
     proposed: &SpecProposal<'_>,
-    seen: ReadRevisions,
+    revision: Revision,
 ) -> Result<Revision, CliError> {
     let json = json_of(proposed.wanted);
-    let overtaken = || {
+    let force = proposed.force;
+    let applied = match proposed.trial {
+        Some(trial) if trial.needs_confirmation => {
+            client.try_spec(json, revision, force, trial.length).await
+        }
+        trial => {
+            let length = trial.map(|trial| trial.length);
+            client.replace_spec(json, revision, force, length).await
+        }
+    };
+
+    applied.map_err(|error| {
+        if error.reason != ErrorReason::RevisionMismatch {
+            return error.into();
+        }
         let problem = "someone else changed the specification meanwhile, so your changes were not \
                        applied; review them with --dry-run and apply again";
         CliError::Usage(problem.to_owned())
-    };
-    if let Some(revision) = seen.spec {
-        let force = proposed.force;
-        let applied = match proposed.trial {
-            Some(trial) if trial.needs_confirmation => {
-                client.try_spec(json, revision, force, trial.length).await
-            }
-            trial => {
-                let length = trial.map(|trial| trial.length);
-                client.replace_spec(json, revision, force, length).await
-            }
-        };
-        return applied.map_err(|error| {
-            if is_stale(&error) {
-                overtaken()
-            } else {
-                error.into()
-            }
-        });
-    }
-
-    let mut revision = seen.state;
-    for _ in 0..TRIES {
-        match client.apply_spec(json.clone(), Some(revision)).await {
-            Err(error) if is_stale(&error) => {}
-            applied => return Ok(applied?),
-        }
-        let (now, at) = committed_spec(client).await?;
-        if now != *former {
-            return Err(overtaken());
-        }
-        revision = at.state;
-    }
-    let problem = "not applied, because the cluster state keeps changing; try again in a moment";
-    Err(CliError::Usage(problem.to_owned()))
+    })
 }
 
 fn json_of(spec: &ClusterSpec) -> String {
     String::from_utf8_lossy(&spec::to_json(spec)).into_owned()
-}
-
-/// Whether the request failed only because of a revision mismatch.
-fn is_stale(error: &ApiError) -> bool {
-    error.reason == ErrorReason::RevisionMismatch
 }

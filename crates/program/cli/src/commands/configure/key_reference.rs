@@ -85,7 +85,7 @@ fn collect(root: &Value, table: KeyTable, path: &str, schema: &Value, tables: &m
     tables.push(table);
 
     let properties = schema["properties"].as_object().into_iter().flatten();
-    for (name, property) in properties.filter(|(_, property)| property["deprecated"] != true) {
+    for (name, property) in properties {
         let value = resolve(root, property);
         let element = value
             .get("items")

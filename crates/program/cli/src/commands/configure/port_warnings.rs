@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_api::{Client, v1};
-use twinsite_model::{ClusterSpec, Format, NodeId};
-use twinsite_node_config::firewall::{HostFacts, HostRules};
+use twinsite_model::ClusterSpec;
 
 /// Time for the reports of all hosts.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,30 +27,6 @@ pub(super) async fn port_warnings(
         warnings.extend(new_obstacles(&checked.unwrap_or_default().hosts));
     }
     warnings
-}
-
-/// Returns a line for each host that the change concerns, and whose version would not follow it.
-pub(super) fn older_hosts(
-    former: &ClusterSpec,
-    wanted: &ClusterSpec,
-    nodes: &[v1::NodeState],
-) -> Vec<String> {
-    let warning = |node: &v1::NodeState| {
-        let is_older = Format::of_version(&node.version)? < Format::MOVE_RESULTS;
-        let before = former.node(NodeId(node.id))?;
-        let after = wanted.node(NodeId(node.id))?;
-
-        let rules = |spec, node| HostRules::of_node(spec, node, &HostFacts::default()).label();
-        let is_concerned = before != after || rules(former, before) != rules(wanted, after);
-        (is_older && is_concerned).then(|| {
-            format!(
-                "{} runs {}, whose firewall rules and own ports follow no change; afterwards, \
-                 run `systemctl reload twinsite-firewall twinsite-node` there",
-                node.name, node.version
-            )
-        })
-    };
-    nodes.iter().filter_map(warning).collect()
 }
 
 /// Returns a line for each port that stays open after the removal of its last TCP route.

@@ -96,7 +96,7 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
             let changed = diff::changes(&stored_spec(&former.spec_json)?, &stored_spec(json)?);
             let first = changed
                 .first()
-                .map(diff::Change::present_key)
+                .map(|change| change.key.clone())
                 .unwrap_or_default();
 
             let more = changed.len().saturating_sub(1);

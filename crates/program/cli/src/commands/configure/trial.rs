@@ -13,7 +13,7 @@ use twinsite_api::describe::describe_trial;
 use twinsite_api::view::duration;
 use twinsite_api::{Client, v1};
 use twinsite_diagnostics::one_line;
-use twinsite_model::{Format, Revision, Trial};
+use twinsite_model::{Revision, Trial};
 
 /// Interval between two queries.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -29,28 +29,9 @@ pub(crate) struct TrialRequest {
     pub needs_confirmation: bool,
 }
 
-/// An older leader would ignore the request, and apply the change without a trial.
-pub(super) fn require_format(agreed: Format, request: TrialRequest) -> Result<(), CliError> {
-    let (option, needed) = if request.needs_confirmation {
-        ("--confirm", Format::ROUTE_OUTAGES)
-    } else {
-        ("--trial", Format::EXCLUSIONS)
-    };
-    if agreed >= needed {
-        return Ok(());
-    }
-    Err(CliError::Refused(format!(
-        "{option} needs version 0.{} on every node; finish the upgrade, or apply the change \
-         without {option}",
-        needed.0
-    )))
-}
-
 /// Says what a further change does to the running trial.
-pub(super) fn warning(running: &Trial, agreed: Format, begins_trial: bool) -> String {
-    let effect = if agreed < Format::ROUTE_OUTAGES {
-        "Your change ends that trial, and the cluster will not undo the earlier change"
-    } else if begins_trial {
+pub(super) fn warning(running: &Trial, begins_trial: bool) -> String {
+    let effect = if begins_trial {
         "Your trial replaces that one. If it fails, the cluster undoes both changes"
     } else {
         "Your change joins that trial, and is undone too if the trial fails. A return to the \

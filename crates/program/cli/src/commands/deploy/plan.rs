@@ -178,6 +178,9 @@ impl HostPlan {
             ));
         };
         check_format(package, survey, options.format)?;
+        if self.is_running {
+            check_step(package, installed, options.format)?;
+        }
         let unmet = survey.values(&format!("unmet-{}", package.checksum));
         if !unmet.is_empty() {
             return Err(format!(
@@ -481,6 +484,39 @@ fn check_format(package: &Package, survey: &Survey, used: Option<Format>) -> Res
         _ if survey.lists("newer-than", version) => Err(format!(
             "the host has run a version after {version}, and no quorum confirms that {version} \
              reads the data; name a newer --package, or start the cluster first"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses to replace a running node by a package that is more than one release ahead of it, or of
+/// the cluster's format.
+fn check_step(
+    package: &Package,
+    installed: Option<&str>,
+    used: Option<Format>,
+) -> Result<(), String> {
+    let version = &package.version;
+    let host_reads = installed.and_then(Format::of_version);
+    let (Some(reads), Some(host_reads)) = (Format::of_version(version), host_reads) else {
+        return Ok(());
+    };
+
+    let is_too_old = |format: Format| format.0 + 1 < reads.0;
+    if is_too_old(host_reads) {
+        return Err(format!(
+            "version {version} cannot run beside version {}; deploy each release in between and \
+             run `twinsite upgrade finish` after it, or run `systemctl stop twinsite-node` on \
+             every host and deploy again",
+            installed.unwrap_or_default()
+        ));
+    }
+
+    match used {
+        Some(used) if is_too_old(used) && host_reads < reads => Err(format!(
+            "the last upgrade is not finished, because the cluster still has format {}; run \
+             `twinsite upgrade finish`, and deploy again",
+            used.0
         )),
         _ => Ok(()),
     }

@@ -41,16 +41,19 @@ fn plan_with(
         file.receipt(&deployed)
     ));
 
-    let wanted = WantedHost {
-        files: vec![file],
+    HostPlan::new(wanted_host(vec![file]), &survey, options)
+}
+
+fn wanted_host(files: Vec<WantedFile>) -> WantedHost {
+    WantedHost {
+        files,
         data_directory: String::new(),
         may_found: false,
         redis_port: Some(6_380),
         endpoint_port: None,
         may_hold_locks: true,
         network: NetworkNeeds::default(),
-    };
-    HostPlan::new(wanted, &survey, options)
+    }
 }
 
 fn plan(name: &str, versions: [&str; 3], facts: &str) -> HostPlan {
@@ -205,6 +208,38 @@ fn an_older_package_returns_only_while_it_reads_the_format() {
     assert!(plan(None, "newer-than 0.18.0").is_err());
     let refusal = plan(Some(19), "").err().unwrap();
     assert!(refusal.contains("reads format 18 at most"), "{refusal}");
+}
+
+#[test]
+fn a_running_node_is_upgraded_only_from_the_previous_release() {
+    let packages = &[Package {
+        path: "twinsite.deb".into(),
+        version: "0.20.0".to_owned(),
+        architecture: "amd64".to_owned(),
+        checksum: "build-2".to_owned(),
+        dependencies: Vec::new(),
+    }];
+    let refusal = |host: &str, version: &str, format: Option<u32>| {
+        let lines = host.lines().filter(|line| !line.starts_with("version "));
+        let facts: Vec<_> = lines.collect();
+        let survey = Survey(format!("version {version}\n{}", facts.join("\n")));
+        let options = PlanOptions {
+            packages,
+            format: format.map(Format),
+            ..OPTIONS
+        };
+        HostPlan::new(wanted_host(Vec::new()), &survey, options)
+            .err()
+            .unwrap_or_default()
+    };
+
+    assert_eq!(refusal(RUNNING, "0.19.1", Some(19)), "");
+    assert!(refusal(RUNNING, "0.19.1", Some(18)).contains("is not finished"));
+    for (version, format) in [("0.18.0", Some(18)), ("0.1.0", None)] {
+        assert!(refusal(RUNNING, version, format).contains("systemctl stop twinsite-node"));
+        assert_eq!(refusal("architecture amd64", version, format), "");
+    }
+    assert_eq!(refusal(RUNNING, "0.20.0", Some(8)), "");
 }
 
 #[test]

@@ -299,7 +299,7 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
     }
 
     for step in &operation.steps {
-        // An older node leaves the last step open.
+        // The last step of a move may have no end of its own.
         let finished = if step.finished_ms > 0 {
             step.finished_ms
         } else {

@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use twinsite_api::v1;
 use twinsite_diagnostics::one_line;
 
-/// Formats the headline and the problems. An older leader knows no problems, so its alarms take
-/// their place.
+/// Formats the headline and the problems. Only the leader knows problems. In another node's view,
+/// its alarms take their place.
 pub(super) fn summary(health: &v1::ClusterHealth) -> String {
     let mut text = String::new();
     if let Some(headline) = &health.headline {

@@ -141,7 +141,7 @@ pub(crate) async fn read<T>(
     };
 
     let answer = question(&local).await.map_err(|error| match error.reason {
-        // An older version serves only `status` from local state.
+        // Some questions need a leader in any case.
         ErrorReason::NotLeader | ErrorReason::NoQuorum => {
             ApiError::new(ErrorReason::NoQuorum, survey.notice().replace("\n  ", "; "))
         }

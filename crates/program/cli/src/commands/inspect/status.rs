@@ -67,7 +67,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
             checks
         );
 
-        // An older node lacks the call.
+        // The checks only add warnings, so their failure hides no status.
         let checks = checks.unwrap_or_default();
 
         // A demo ends with its only machine.

@@ -181,6 +181,7 @@ fn an_expired_certificate() {
     cluster.fault = |report| {
         let why = "certificate `meet` has ended: renew it (it was good until 2027-01-14)";
         if report.node != WITNESS {
+            report.certificate_fault = Some(twinsite_controller::report::CertificateFault::Expired);
             for seen in report.floating_ips.values_mut() {
                 seen.unable = Some(why.to_owned());
             }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use twinsite_api::client::MoveReceipt;
 use twinsite_api::v1::r#move::To;
 use twinsite_api::{Client, v1};
-use twinsite_model::{FloatingIpName, Format, MoveKind, OperationId};
+use twinsite_model::{FloatingIpName, MoveKind, OperationId};
 
 /// Polling interval for a running move.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -29,21 +29,6 @@ pub(crate) async fn run(
     close: bool,
 ) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    // An older node would ignore the field, and keep the connections.
-    if close
-        && client
-            .state()
-            .await?
-            .state
-            .is_some_and(|state| state.format < Format::EXCLUSIONS.0)
-    {
-        return Err(CliError::Usage(
-            "--close needs version 0.17.0 on every node; upgrade them, or use `twinsite \
-             failover`, which closes too"
-                .to_owned(),
-        ));
-    }
-
     let wanted = v1::Move {
         floating_ip: arguments
             .ip

@@ -24,7 +24,7 @@ impl TcpServer {
                     .any(|it| it.as_str() == upstream.name);
                 let is_writer = upstream.writer_of.contains(&route.name.to_string());
 
-                // An older cluster chooses no writer, and uses every healthy server.
+                // A route without a writer uses every healthy server.
                 let is_healthy = upstream.verdict() == v1::Verdict::Healthy;
                 is_writer || (is_listed && is_healthy && !upstream.claims_primary)
             });

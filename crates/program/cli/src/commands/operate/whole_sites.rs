@@ -18,7 +18,7 @@ use twinsite_api::view::carrying;
 use twinsite_api::{Client, v1};
 use twinsite_controller::report::report_freshness;
 use twinsite_model::spec::{self, AnnounceMode, FloatingIpSpec, HumanDuration, RouteSpec};
-use twinsite_model::{ClusterSpec, Format, MoveKind, NodeId, SiteName};
+use twinsite_model::{ClusterSpec, MoveKind, NodeId, SiteName};
 
 /// Period over which the remaining rooms move.
 const ROOMS_MOVE_OVER: Duration = Duration::from_mins(1);
@@ -112,8 +112,7 @@ impl Steps<'_> {
 
         // This comes first, so that no participant of a moved room returns to a closing entrance.
         let began = Instant::now();
-        let keeps_clients = !self.arguments.close
-            && Format(state(&self.client).await?.format) >= Format::ROUTE_OUTAGES;
+        let keeps_clients = !self.arguments.close;
         if keeps_clients {
             for ip in &closing {
                 self.drain_entrance(ip).await?;

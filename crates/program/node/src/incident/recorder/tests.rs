@@ -40,6 +40,7 @@ fn operation(kind: OperationKind, outcome: Outcome) -> Operation {
         target_incarnation: Incarnation(1),
         by: "controller".to_owned(),
         detection: Duration::ZERO,
+        is_attempt: false,
         overrides: Vec::new(),
         fence: Some(Fence::Released),
         token: (outcome != Outcome::Aborted).then(|| Token::new(1, 2)),
@@ -60,7 +61,7 @@ const ME: LocalIncarnation = LocalIncarnation {
 fn recorded(incarnation: Incarnation) -> NodeIncarnation {
     NodeIncarnation {
         incarnation,
-        format_max: Format::AVAILABILITY,
+        format_max: Format::NEWEST,
         version: String::new(),
         since: BEGAN,
     }

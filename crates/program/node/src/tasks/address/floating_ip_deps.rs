@@ -14,11 +14,11 @@ use twinsite_cluster_tasks::{FloatingIpDeps, GuardianApi};
 use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::{
     AddressProvider, AddressProviderError, Admission, ConnectionAcceptor, Entrance, Lease,
-    Loopback, Netlink, RoutedAddress, ServePermit, TableSharing, install_rules, take_over,
+    Loopback, Netlink, RoutedAddress, ServePermit, install_rules, take_over,
 };
 use twinsite_guardian::{GuardianError, HeldAddress};
 use twinsite_model::spec::{FloatingIpSpec, OnQuorumUnknown};
-use twinsite_model::{BootTime, FloatingIpName, Format, InterfaceName, Token};
+use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
 use twinsite_node_config::config::HostConfig;
 use twinsite_proxy::{LeaseCheck, Proxy};
 use twinsite_rooms::Quorum;
@@ -190,20 +190,12 @@ pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderErr
 }
 
 /// Installs the rules for an address in the background, so that a takeover need not create them.
-pub(crate) fn prepare_address(ip: &FloatingIpSpec, interface: InterfaceName, format: Format) {
+pub(crate) fn prepare_address(ip: &FloatingIpSpec, interface: InterfaceName) {
     let name = ip.name.clone();
     let Some(address) = ip.address else { return };
 
-    // Before this format, the host may return to a version that would leave shared tables in the
-    // blocked state.
-    let sharing = if format < Format::SCALE {
-        TableSharing::Forbidden
-    } else {
-        TableSharing::Allowed
-    };
-
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = install_rules(&name, address, &interface, sharing) {
+        if let Err(error) = install_rules(&name, address, &interface) {
             tracing::debug!(
                 ip = %name,
                 %error,

@@ -118,7 +118,6 @@ impl HostNetwork for KernelNetwork {
                 inner,
             };
             proxy.set_networks(self.traffic.networks.clone());
-            proxy.set_format(self.shared.node.raft.state().format);
         }
 
         HostSurvey {

@@ -7,6 +7,7 @@ use rustls_pki_types::CertificateDer;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 use twinsite_api::{ApiError, ErrorReason};
+use twinsite_consensus::RefusalKind;
 use twinsite_model::{ClusterName, Exclusion, Principal};
 use twinsite_node_config::identity::caller;
 
@@ -65,7 +66,8 @@ impl CallerAuthoriser {
             ) {
                 (_, Ok(())) | (Port::Peer, Err(Exclusion::Removed(_))) => Ok(request),
                 (Port::Peer, Err(exclusion)) => {
-                    Err(Status::permission_denied(exclusion.to_string()))
+                    let status = Status::permission_denied(exclusion.to_string());
+                    Err(RefusalKind::CertificateWithdrawn.mark(status))
                 }
                 (Port::Api, Err(exclusion)) => Err(self.denied(exclusion, &certificates).into()),
             }

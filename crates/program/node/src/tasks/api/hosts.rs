@@ -138,7 +138,7 @@ impl NodeBackend {
             inspect(&shared, &config, &known, checked.as_deref())
         });
 
-        let probed = match &wanted {
+        let (upstreams, peers) = match &wanted {
             Some(wanted) => {
                 super::new_addresses::probe(&self.shared, &self.config.dial, &spec, wanted)
                     .boxed()
@@ -147,7 +147,10 @@ impl NodeBackend {
             None => Default::default(),
         };
         let mut check = inspected.await.map_err(|error| error.to_string())?;
-        (check.upstream_probes, check.peer_probes) = probed;
+        check.upstream_probes = upstreams.errors;
+        check.responding_upstreams = upstreams.responding;
+        check.peer_probes = peers.errors;
+        check.refusing_peers = peers.responding;
         if notifies {
             check.deliveries = self.send_tests(&spec).await;
         }

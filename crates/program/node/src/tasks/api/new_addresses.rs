@@ -6,7 +6,7 @@ use futures_util::future::{join, join_all};
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 use twinsite_connector::Connector;
-use twinsite_health::{UpstreamTarget, probe_port};
+use twinsite_health::{FailedProbe, UpstreamTarget, probe_port};
 use twinsite_model::ClusterSpec;
 use twinsite_model::dial::DialMap;
 
@@ -15,8 +15,30 @@ const TIMEOUT: Duration = Duration::from_millis(700);
 /// Maximum number of upstreams that are probed. The others count as working.
 const UPSTREAMS_MAX: usize = 256;
 
-/// The error of each probe, by name; empty if it passed.
-type Results = HashMap<String, String>;
+/// The results of the probes of upstreams, or of nodes.
+#[derive(Default)]
+pub(super) struct Results {
+    /// The error of each probe, by name; empty if it passed.
+    pub(super) errors: HashMap<String, String>,
+    /// Those that have responded, although their probe has failed.
+    pub(super) responding: Vec<String>,
+}
+
+impl Results {
+    fn of(probes: Vec<(String, Result<(), FailedProbe>)>) -> Self {
+        let mut results = Self::default();
+        for (name, result) in probes {
+            let failure = result.err();
+            if failure.as_ref().is_some_and(|it| it.has_responded) {
+                results.responding.push(name.clone());
+            }
+
+            let error = failure.map(|it| it.error).unwrap_or_default();
+            results.errors.insert(name, error);
+        }
+        results
+    }
+}
 
 /// Probes the upstreams and the peer addresses that `wanted` changes. Returns the results for the
 /// upstreams, and for the nodes.
@@ -53,7 +75,7 @@ pub(super) async fn probe(
             .probes
             .probe_once(&wanted.health, target, TIMEOUT)
             .await;
-        (name, result.err().unwrap_or_default())
+        (name, result)
     });
 
     let connector = Connector::new(dial.clone());
@@ -67,9 +89,9 @@ pub(super) async fn probe(
 
     let peers = moved.map(async |node| {
         let result = probe_port(&connector, node.peer, TIMEOUT).await;
-        (node.name.to_string(), result.err().unwrap_or_default())
+        (node.name.to_string(), result)
     });
 
     let (upstreams, peers) = join(join_all(upstreams), join_all(peers)).await;
-    (upstreams.into_iter().collect(), peers.into_iter().collect())
+    (Results::of(upstreams), Results::of(peers))
 }

@@ -10,7 +10,7 @@ use twinsite_api::{ApiError, ErrorReason};
 use twinsite_cluster_tasks::{ControllerHandle, NodeRuntime, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
-use twinsite_model::released_text::node_as_author;
+use twinsite_model::node_as_author;
 use twinsite_model::{Command, DrillId, NodeId, RequestId};
 
 /// Pause before retrying with the current leader.

@@ -31,7 +31,7 @@ use twinsite_drill::live::{
 };
 use twinsite_drill::scenario::{Scenario, ScenarioError, builtin, builtins};
 use twinsite_model::dial::DialMap;
-use twinsite_model::released_text::node_as_author;
+use twinsite_model::node_as_author;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterName, ClusterSpec, DrillId, FloatingIpName, RequestId, State};
 use twinsite_node_config::config::HostConfig;
@@ -438,10 +438,8 @@ async fn execute_drill(
     let drill_context = DrillContext {
         drill,
         // A drill may pause automatic moves, and tells its own pause from an operator's by the
-        // author. The leader records this node's name as the author, and an older leader its id.
-        me: [shared.name.to_string(), shared.node.me.to_string()]
-            .map(node_as_author)
-            .into(),
+        // author.
+        me: node_as_author(&shared.name),
         spec,
         ip,
     };

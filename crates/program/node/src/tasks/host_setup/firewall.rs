@@ -56,19 +56,16 @@ enum LoadedRules {
     Outdated,
     /// They differ, and the operator has loaded them.
     OutdatedManual,
-    /// Version 0.18 or older has rendered them.
-    Unlabelled,
 }
 
 impl LoadedRules {
     fn of(comments: &[String], wanted: RulesLabel) -> Self {
         match comments.iter().find_map(|it| RulesLabel::read(it)) {
             None if comments.is_empty() => Self::Absent,
-            None => Self::Unlabelled,
             Some(label) if label.host != wanted.host => Self::Absent,
             Some(label) if label.content == wanted.content => Self::Current,
             Some(label) if label.is_managed => Self::Outdated,
-            Some(_) => Self::OutdatedManual,
+            Some(_) | None => Self::OutdatedManual,
         }
     }
 
@@ -125,7 +122,7 @@ pub(in crate::tasks) async fn keep_current(
         };
 
         let fault = match loaded {
-            LoadedRules::Absent | LoadedRules::Current | LoadedRules::Unlabelled => None,
+            LoadedRules::Absent | LoadedRules::Current => None,
             LoadedRules::Stopped => Some(
                 "its firewall is enabled but off, so its internal ports are open; run `systemctl \
                  start twinsite-firewall` there, or disable that service"
@@ -247,9 +244,6 @@ pub(in crate::tasks) fn obstacle(
     let facts = Handle::current().block_on(inspect_host(config, spec, me));
     let rules = HostRules::of_node(spec, me, &facts).managed();
     match LoadedRules::read(me, rules.label()) {
-        LoadedRules::Unlabelled => Some(format!(
-            "has firewall rules of an older version, which follow no change; {RENDER_AGAIN}"
-        )),
         LoadedRules::OutdatedManual if !is_in_force => Some(format!(
             "has firewall rules that were loaded by hand; after this change, {RENDER_AGAIN}"
         )),
@@ -351,7 +345,7 @@ mod tests {
         assert_eq!(LoadedRules::of(&[], wanted), LoadedRules::Absent);
         assert_eq!(
             LoadedRules::of(&[String::new()], wanted),
-            LoadedRules::Unlabelled
+            LoadedRules::OutdatedManual
         );
     }
 }

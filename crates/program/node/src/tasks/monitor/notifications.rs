@@ -388,7 +388,7 @@ impl Notifier {
                 outages: Vec::from_iter(alarm_tracker.lock().reported_outages.clone()),
             };
 
-            // A leader that knows no target, or of an older version, refuses. The copy then waits
+            // A leader that knows no target refuses. The copy then waits
             // for a later leader.
             let exchanged = peers.exchange_alarms(leader, term, known, COPY_TIMEOUT);
             if let Ok(sent) = exchanged.await {

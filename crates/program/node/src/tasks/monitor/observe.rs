@@ -16,6 +16,7 @@ use twinsite_cluster_tasks::{
     ProxyFacts,
 };
 use twinsite_consensus::TokioRuntime;
+use twinsite_controller::report::CertificateFault;
 use twinsite_controller::{MediaView, UpstreamView};
 use twinsite_health::MediaAnswers;
 use twinsite_model::spec::FloatingIpSpec;
@@ -74,6 +75,7 @@ impl HostObservations for ObservationSources {
             version: env!("CARGO_PKG_VERSION"),
             format_max: Format::NEWEST,
             format_held_until: self.end_of_format_hold(),
+            certificate_fault: self.shared.proxy.as_ref().and_then(certificate_fault),
             has_votes: !self.upstreams.is_empty(),
             is_site_reachable: self.upstreams.is_site_reachable(),
             proxy: self
@@ -86,14 +88,6 @@ impl HostObservations for ObservationSources {
             redis: self.shared.redis.view(self.permits.as_ref()),
             certificate: self.shared.credentials.view(),
         }
-    }
-
-    fn missing_certificate(&self) -> Option<String> {
-        self.shared
-            .proxy
-            .as_ref()?
-            .certificates()
-            .unusable_reason(TokioRuntime::wall_now())
     }
 
     fn clients(&self, ip: &FloatingIpSpec) -> ClientActivity {
@@ -127,6 +121,18 @@ impl HostObservations for ObservationSources {
             Ok(()) = self.obstacles.changed() => ObservationChange::Rest,
         }
     }
+}
+
+fn certificate_fault(proxy: &twinsite_proxy::Proxy) -> Option<CertificateFault> {
+    let certificates = proxy.certificates();
+    let now = TokioRuntime::wall_now();
+    certificates.unusable_reason(now)?;
+
+    Some(if certificates.has_first_expired(now) {
+        CertificateFault::Expired
+    } else {
+        CertificateFault::Unusable
+    })
 }
 
 fn proxy_facts(host: &HostRelay, state: &State, has_program: bool) -> ProxyFacts {

@@ -13,12 +13,12 @@ use std::time::Duration;
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::grpc::GrpcTransport;
 use twinsite_consensus::pb::{Blank, ExchangeRequest, exchange_request::Body};
+use twinsite_consensus::{PeerRefusal, RefusalKind};
 use twinsite_consensus::{
     RaftDestination, RaftTrafficClass, TokioRuntime, Transport, TransportError,
 };
 use twinsite_model::WallTime;
 use twinsite_model::dial::DialMap;
-use twinsite_model::released_text::PeerRefusal;
 use twinsite_model::spec::NodeSpec;
 use twinsite_node_config::certificate_status::{CertificateProblem, CertificateStatus, day};
 use twinsite_node_config::config::HostConfig;
@@ -39,7 +39,7 @@ pub(crate) enum PeerProbeResult {
     /// The peer accepts this node.
     Accepted,
     /// The peer rejects this node, for this reason.
-    Refused(String),
+    Refused(PeerRefusal),
     /// The leader knows a later incarnation of this node. The node cannot learn that from the log,
     /// because a leader does not send entries again that the later incarnation has acknowledged.
     Superseded,
@@ -241,23 +241,23 @@ fn reason(
 }
 
 /// Returns the remedy for a peer's refusal.
-pub fn refused(me: &str, other: &str, why: &str) -> String {
-    match PeerRefusal::of(why) {
-        Some(PeerRefusal::AnotherDisk) => another_disk(me, other),
-        Some(PeerRefusal::CertificateWithdrawn) => {
+pub fn refused(me: &str, other: &str, why: &PeerRefusal) -> String {
+    match why.kind {
+        Some(RefusalKind::AnotherDisk) => another_disk(me, other),
+        Some(RefusalKind::CertificateWithdrawn) => {
             format!(
                 "this node's certificate was withdrawn, according to {other}: stop its \
                  services; if the host is sound, `twinsite credentials renew {me}` prints how to \
                  give it a new one"
             )
         }
-        Some(PeerRefusal::NodeRemoved) => {
+        Some(RefusalKind::NodeRemoved) => {
             format!(
                 "this node was removed from the cluster, according to {other}: stop its services, \
                  or move its data directory away and add this host under a new node id"
             )
         }
-        Some(PeerRefusal::NodeUnknown) => {
+        Some(RefusalKind::NodeUnknown) => {
             format!(
                 "the cluster does not know this node, according to {other}: add it with `twinsite \
                  members add`"
@@ -310,7 +310,7 @@ mod tests {
             None
         );
 
-        let disk = MessageRejection::OtherDisk(NodeId(1)).to_string();
+        let disk = after_the_wire(MessageRejection::OtherDisk(NodeId(1)).kind());
         let diagnosis = found(
             &[PeerProbeResult::Accepted, PeerProbeResult::Refused(disk)],
             None,
@@ -335,35 +335,30 @@ mod tests {
         assert!(diagnosis.contains("founded twice"), "{diagnosis}");
     }
 
+    fn after_the_wire(kind: Option<RefusalKind>) -> PeerRefusal {
+        let status = tonic::Status::permission_denied("it was removed, in other words");
+        let status = match kind {
+            Some(kind) => kind.mark(status),
+            None => status,
+        };
+        (&status).into()
+    }
+
     #[test]
-    fn a_refusal_text_maps_to_its_remedy() {
-        let removed = [
-            MessageRejection::Retired(NodeId(1)).to_string(),
-            "node 1 was removed permanently".to_owned(),
-        ];
-        for why in removed {
-            let diagnosis = found(&[PeerProbeResult::Refused(why)], None).unwrap();
-            assert!(
-                diagnosis.contains("this node was removed") && diagnosis.contains("new node id"),
-                "{diagnosis}"
-            );
+    fn the_kind_of_a_refusal_decides_its_remedy() {
+        for (kind, remedy) in [
+            (MessageRejection::Retired(NodeId(1)).kind(), "new node id"),
+            (Some(RefusalKind::NodeUnknown), "`twinsite members add`"),
+            (
+                Some(RefusalKind::CertificateWithdrawn),
+                "credentials renew gra-1",
+            ),
+            (None, "refuses this node: it was removed, in other words"),
+        ] {
+            let refused = PeerProbeResult::Refused(after_the_wire(kind));
+            let diagnosis = found(&[refused], None).unwrap();
+            assert!(diagnosis.contains(remedy), "{diagnosis}");
         }
-
-        let diagnosis = found(
-            &[PeerProbeResult::Refused(
-                "node 9 is not in the specification".to_owned(),
-            )],
-            None,
-        )
-        .unwrap();
-        assert!(diagnosis.contains("`twinsite members add`"), "{diagnosis}");
-
-        let diagnosis = found(
-            &[PeerProbeResult::Refused("something new".to_owned())],
-            None,
-        )
-        .unwrap();
-        assert!(diagnosis.contains("something new"), "{diagnosis}");
     }
 
     #[test]

@@ -255,9 +255,8 @@ impl Predecessor {
             .map(|(place, count)| (place.into(), count))
             .collect();
 
-        // A short silence shows the node that the upstream does not hang. Only older versions send
-        // `None`.
-        let silences = Some(host.proxy.upstream_silences());
+        // A short silence shows the node that the upstream does not hang.
+        let silences = host.proxy.upstream_silences();
         let request = Request::Carrying {
             connections: self.connections(),
             tunnels,
@@ -265,7 +264,6 @@ impl Predecessor {
         };
 
         let places = match node.call(&request).await.ok()? {
-            // The short response comes from an older node, or from one without a quorum.
             Response::Close(places) => places,
             Response::Review {
                 close,

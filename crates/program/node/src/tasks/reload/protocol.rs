@@ -27,10 +27,8 @@ pub(super) enum Request {
     Carrying {
         connections: u32,
         tunnels: Vec<(Place, u32)>,
-        /// Each upstream in use, with the time since a tunnel last got data from it. Versions
-        /// before 0.17.0 omit it.
-        #[serde(default)]
-        silences: Option<Vec<(UpstreamName, Duration)>>,
+        /// Each upstream in use, with the time since a tunnel last got data from it.
+        silences: Vec<(UpstreamName, Duration)>,
     },
     Tasks,
 }
@@ -41,7 +39,7 @@ pub(super) enum Response {
     Reloaded(Reloaded),
     /// The problem, its effect and the remedy.
     Failed(String),
-    /// The response to a report without `silences`.
+    /// The response of a node without a quorum.
     Close(Vec<Place>),
     /// The node's decisions, which the earlier process cannot make without the agreed state.
     Review {

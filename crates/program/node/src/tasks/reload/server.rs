@@ -132,7 +132,7 @@ fn review(
     host: &HostRelay,
     adopted: &mut BTreeMap<TunnelPlace, Vec<AdoptedTunnel>>,
     tunnels: Vec<(Place, u32)>,
-    silences: Option<Vec<(UpstreamName, Duration)>>,
+    silences: Vec<(UpstreamName, Duration)>,
 ) -> Response {
     // A starting node has an outdated state, in which an upstream may be missing.
     let node = &shared.node;
@@ -147,11 +147,6 @@ fn review(
     }
 
     let close = adopt(host, adopted, tunnels);
-    // A version that sends no silences knows only this response.
-    let Some(silences) = silences else {
-        return Response::Close(close);
-    };
-
     let in_use = silences.iter().map(|(upstream, _)| upstream);
     let standbys = in_use.filter(|it| host.proxy.is_standby(it));
     let standbys = standbys.cloned().collect();

@@ -18,7 +18,7 @@ use twinsite_cluster_tasks::{NodeRuntime, record_task_progress};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::acme::{AcmeCommand, HostNames, choose_issuer};
 use twinsite_model::spec::AcmeSpec;
-use twinsite_model::{Command, Event, Format};
+use twinsite_model::{Command, Event};
 
 pub(in crate::tasks) fn start(shared: &Arc<NodeShared>, tasks: &mut TaskSet) {
     tasks.vital(
@@ -59,8 +59,7 @@ async fn appoint_issuer(shared: Arc<NodeShared>) {
         record_task_progress();
         TokioRuntime::next_round(CHECK_INTERVAL).await;
         let state = shared.node.raft.state();
-        let is_in_use = state.format >= Format::WEB
-            && state.spec.as_ref().is_some_and(|spec| spec.acme.is_some());
+        let is_in_use = state.spec.as_ref().is_some_and(|spec| spec.acme.is_some());
         if !is_in_use || !shared.node.raft.status().borrow().is_leader {
             continue;
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_cluster_tasks::{record_task_progress, rounds};
 use twinsite_model::spec::{DYNAMIC_ADDRESSES_MAX, NodeSpec, UpstreamSpec};
-use twinsite_model::{ClusterSpec, Command, Format, NodeId, State, UpstreamName};
+use twinsite_model::{ClusterSpec, Command, NodeId, State, UpstreamName};
 
 /// Interval between lookups. An upstream whose lookup is still running skips its turn.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,10 +57,6 @@ pub(crate) async fn run(shared: Arc<NodeShared>) {
 
 /// Returns the dynamic upstreams that this node resolves, each with its `host:port`.
 fn assigned(state: &State, shared: &NodeShared) -> BTreeMap<UpstreamName, String> {
-    // Older formats of the replicated state have no dynamic upstreams.
-    if state.format < Format::WEB {
-        return BTreeMap::new();
-    }
     let Some(spec) = state.spec_as_written() else {
         return BTreeMap::new();
     };

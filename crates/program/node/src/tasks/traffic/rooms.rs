@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _};
 use twinsite_consensus::TokioRuntime;
-use twinsite_model::released_text::node_as_author;
+use twinsite_model::node_as_author;
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{
     ApplyResult, Command, NodeId, NodeName, Proposal, RoomKey, State, UpstreamName,

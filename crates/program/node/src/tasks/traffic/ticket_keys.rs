@@ -7,7 +7,7 @@ use std::time::Duration;
 use twinsite_cluster_tasks::{record_task_progress, rounds};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::state::ticket_keys;
-use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, WallTime};
+use twinsite_model::{Command, Effect, Proposal, State, TicketSecret, WallTime};
 
 /// Interval for checking whether a rotation is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,7 +76,5 @@ pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
 fn is_due(state: &State, now: WallTime) -> bool {
     let speaks_tls = state.spec.as_ref().is_some_and(|spec| spec.speaks_tls());
     // Use the later of both clocks, as the state machine will.
-    speaks_tls
-        && state.format >= Format::EDGE
-        && ticket_keys::is_due(&state.ticket_keys, now.max(state.wall))
+    speaks_tls && ticket_keys::is_due(&state.ticket_keys, now.max(state.wall))
 }

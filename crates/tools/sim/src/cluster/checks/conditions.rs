@@ -7,7 +7,6 @@ use crate::cluster::pending::FaultRepair;
 use crate::cluster::run_seed::SimulationRun;
 use crate::runtime::{Executor, Raft};
 use std::sync::Arc;
-use twinsite_model::Format;
 
 /// Returns the set of node indexes whose value is true. It omits the edge nodes, which follow the
 /// voters.
@@ -83,14 +82,9 @@ impl SimulationRun {
     }
 
     /// Returns the nodes that are known to have a vote. A machine that replaces a lost one has none
-    /// yet. No node counts until an operator has recovered a lost majority, or while the log has a
-    /// format without the moves that the liveness rule needs.
+    /// yet. No node counts until an operator has recovered a lost majority.
     fn voters(&self) -> NodeSet {
-        let mut formats = self
-            .nodes
-            .iter()
-            .filter_map(|node| node.peek(|raft| raft.state().format));
-        if !self.disaster.lost.is_empty() || formats.any(|format| format < Format::AVAILABILITY) {
+        if !self.disaster.lost.is_empty() {
             return 0;
         }
 

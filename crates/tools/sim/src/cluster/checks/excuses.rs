@@ -9,7 +9,6 @@ use crate::cluster::run_seed::SimulationRun;
 use crate::runtime::Executor;
 use std::collections::BTreeMap;
 use twinsite_controller::PathQuality;
-use twinsite_model::released_text;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FloatingIpName, NodeId, Outcome, Reason, State, Token};
 
@@ -51,7 +50,7 @@ impl Excuses {
                     from: from.node,
                     ended_at: now,
                     to: made.target,
-                    is_attempt: released_text::is_attempt(&made.evidence),
+                    is_attempt: made.is_attempt,
                     is_verified: false,
                 });
                 known.is_verified |= matches!(made.ended, Some((_, Outcome::Verified)));

@@ -17,9 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_controller::{Headline, OperatorAction, Severity};
 use twinsite_model::spec::{AnnounceMode, HumanDuration, ProviderKind};
-use twinsite_model::{
-    DisabledRule, FloatingIpName, Format, MoveKind, MoveRequest, MoveTarget, Profile,
-};
+use twinsite_model::{DisabledRule, FloatingIpName, MoveKind, MoveRequest, MoveTarget, Profile};
 
 /// The manual's time for which a fault must last before a record changes.
 pub(crate) const DELAY: Duration = Duration::from_secs(10);
@@ -61,12 +59,8 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
 }
 
 impl Plan {
-    /// Turns the first floating IP into a name, if the nodes can read that.
+    /// Turns the first floating IP into a name.
     pub(in crate::cluster) fn use_name(&mut self) {
-        if self.format < Format::NEWEST || self.older_reporters != 0 {
-            return;
-        }
-
         // Every candidate serves at its public address.
         self.host_probes = HostProbes::Answered;
         let spec = Arc::make_mut(&mut self.spec);

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::{Failback, FloatingIpSpec, HumanDuration};
-use twinsite_model::{DisabledRule, Format, Profile, Timing};
+use twinsite_model::{DisabledRule, Profile, Timing};
 
 /// One seed in this many has such a run.
 const SEEDS_PER_RUN: u64 = 3;
@@ -63,12 +63,8 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
 }
 
 impl Plan {
-    /// Gives the first address a spare, if the nodes can read that.
+    /// Gives the first address a spare.
     pub(in crate::cluster) fn add_spare(&mut self) {
-        if self.format < Format::NEWEST || self.older_reporters != 0 {
-            return;
-        }
-
         let spec = Arc::make_mut(&mut self.spec);
         let first = spec.floating_ips[0].clone();
         let address = match first.address {

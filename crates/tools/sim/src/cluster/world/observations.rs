@@ -14,12 +14,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_cluster_tasks::{
     ClientActivity, HostFacts, HostObservations, LocalRedisStatus, NodeRuntime, ObservationChange,
-    PermitIssuer, ProbeSource, ProxyFacts,
+    PermitIssuer, ProxyFacts,
 };
-use twinsite_controller::{
-    EndpointView, FaultKind, MediaView, NodeReport, OutsideView, PathQuality, RedisView,
-    UpstreamView,
-};
+use twinsite_controller::{EndpointView, FaultKind, MediaView, RedisView, UpstreamView};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, FloatingIpName, Format, State, UpstreamName};
 
@@ -90,6 +87,7 @@ impl HostObservations for SimObservations {
         let announced = self.announced.borrow();
         HostFacts {
             format_held_until: None,
+            certificate_fault: None,
             version: "sim",
             format_max: self.format_max,
             has_votes: !self.votes.is_empty(),
@@ -115,11 +113,6 @@ impl HostObservations for SimObservations {
             },
             certificate: None,
         }
-    }
-
-    /// No simulated port has TLS.
-    fn missing_certificate(&self) -> Option<String> {
-        None
     }
 
     fn clients(&self, ip: &FloatingIpSpec) -> ClientActivity {
@@ -182,56 +175,5 @@ impl SimObservations {
             .ip_driver
             .of(ip)
             .is_some_and(|driver| driver.observe().attached.is_some())
-    }
-}
-
-/// Today's reports, or those of version 0.14, which has no results of single ports and no traffic.
-pub(super) struct VersionedReports<S> {
-    pub(super) source: S,
-    pub(super) is_older: bool,
-}
-
-impl<S: ProbeSource> ProbeSource for VersionedReports<S> {
-    fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
-        let mut report = self.source.report(state, seq, with_rooms);
-        if self.is_older {
-            for view in report.floating_ips.values_mut() {
-                let observer = &mut view.observer;
-
-                // Version 0.14 reports a closed port as silence, even if it never was open.
-                let closed = observer
-                    .ports
-                    .iter()
-                    .find(|(_, it)| **it == PathQuality::Unreached);
-                if let (Some(OutsideView::Answered { .. }), Some((port, _))) =
-                    (&view.outside, closed)
-                {
-                    view.outside = Some(OutsideView::Silent {
-                        port: Some(*port),
-                        detail: "no response".to_owned(),
-                    });
-                }
-
-                (
-                    observer.ports,
-                    observer.candidate_ports,
-                    observer.silent_for,
-                    view.last_traffic,
-                ) = Default::default();
-            }
-        }
-        report
-    }
-
-    fn take_changed_votes(&mut self, state: &State) -> Vec<UpstreamName> {
-        self.source.take_changed_votes(state)
-    }
-
-    fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView> {
-        self.source.vote(upstream)
-    }
-
-    fn changed(&mut self) -> impl Future<Output = ObservationChange> + Send {
-        self.source.changed()
     }
 }

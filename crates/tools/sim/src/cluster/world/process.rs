@@ -4,7 +4,7 @@
 use super::driver::tools;
 use super::instances::SimInstanceClient;
 use super::net::{MessageHandlers, NetHandle, SimContext};
-use super::observations::{SimObservations, VersionedReports};
+use super::observations::SimObservations;
 use super::paths::SimNetwork;
 use super::probe_model::Health;
 use super::process_start::ProcessStart;
@@ -202,10 +202,7 @@ fn task_inputs(
         },
         external_probes: prober.answers(),
         paths,
-        observations: VersionedReports {
-            source,
-            is_older: start.has_older_reports,
-        },
+        observations: source,
     }
 }
 

@@ -32,7 +32,6 @@ pub(crate) struct ProcessStart {
     pub(crate) guardian: Guardian,
     pub(crate) sight: ProbeModel,
     pub(crate) host_probes: HostProbes,
-    pub(crate) has_older_reports: bool,
     pub(crate) pace: KernelLatency,
     pub(crate) provider: SimProvider,
     pub(crate) mistake: Option<SeededBug>,

@@ -4,7 +4,6 @@ use super::certificates::LoadedCertificate;
 use crate::runtime::clock::wall_clock;
 use std::time::Duration;
 use twinsite_model::WallTime;
-use twinsite_model::released_text::NodeFaultSubject;
 use twinsite_model::spec::CertificateSpec;
 
 /// A certificate that expires within this time should already have been renewed. Let's Encrypt
@@ -47,8 +46,7 @@ pub(super) fn validity_problem(name: &str, begins: i64, expires: i64, now: i64) 
 
     if now >= expires {
         Some(format!(
-            "certificate `{name}` {} (it was good until {})",
-            NodeFaultSubject::EXPIRED,
+            "certificate `{name}` has ended: renew it (it was good until {})",
             date(expires)
         ))
     } else if now < begins {

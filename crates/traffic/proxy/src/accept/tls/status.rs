@@ -14,6 +14,15 @@ pub struct CertificatesState {
 }
 
 impl CertificatesState {
+    /// Whether the certificate that [`Self::unusable_reason`] names has expired.
+    pub fn has_first_expired(&self, now: WallTime) -> bool {
+        let now = i64::try_from(now.0 / 1_000).unwrap_or(i64::MAX);
+        let first = self.certificates.iter().chain(&self.automatic).next();
+        first
+            .and_then(|it| it.expires)
+            .is_some_and(|end| now >= end)
+    }
+
     /// Whether every certificate is loaded, if only in an older version.
     pub fn is_complete(&self) -> bool {
         self.certificates

@@ -137,13 +137,7 @@ fn addresses_share_the_generation_and_each_detects_a_foreign_change() {
                 second.block().unwrap();
                 second.block().unwrap();
                 drop(establish("second", "192.0.2.8"));
-                Firewall::install_once(
-                    "first",
-                    ADDRESS.parse().unwrap(),
-                    "lo",
-                    TableSharing::Allowed,
-                )
-                .unwrap();
+                Firewall::install_once("first", ADDRESS.parse().unwrap(), "lo").unwrap();
                 assert!(passes(), "a late installation keeps the window");
             }
             assert_eq!((first.verified, second.verified), (period, period));

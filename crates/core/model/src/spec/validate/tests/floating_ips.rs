@@ -189,9 +189,6 @@ fn a_gateway_and_a_prefix_must_fit_their_address() {
 
     for (gateway, prefix) in [("203.0.113.14", "203.0.113.8/29"), ("169.254.0.1", "")] {
         assert_eq!(findings(|s| set(s, gateway, prefix)), []);
-        let mut spec = spec();
-        set(&mut spec, gateway, prefix);
-        assert_eq!(spec.required_format(), crate::Format::FOUNDING);
     }
 
     for (key, problem, gateway, prefix) in [
@@ -227,10 +224,6 @@ fn a_probe_target_must_be_another_host() {
         ip.probe_target = target.parse().ok();
     };
     assert_eq!(findings(|s| set(s, "198.51.100.20:443")), []);
-
-    let mut spec = spec();
-    set(&mut spec, "198.51.100.20:443");
-    assert_eq!(spec.required_format(), crate::Format::FOUNDING);
 
     for (problem, target) in [
         ("different IP versions", "[2001:db8::1]:443"),

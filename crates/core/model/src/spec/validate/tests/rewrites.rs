@@ -1,8 +1,8 @@
-//! Rewrites, static files and the other route keys of format 11.
+//! Rewrites, static files and related route keys.
 
+use crate::samples;
 use crate::spec::validate::{check, warnings};
 use crate::spec::{ClusterSpec, RouteSpec};
-use crate::{Format, samples};
 
 fn spec(keys: &str) -> ClusterSpec {
     let route: RouteSpec = toml::from_str(&format!("name = 'a'\n{keys}")).unwrap();
@@ -13,13 +13,7 @@ fn spec(keys: &str) -> ClusterSpec {
 }
 
 #[test]
-fn each_key_requires_format_11() {
-    assert_eq!(
-        spec(r#"respond.body = "a\nb""#).required_format(),
-        Format::API
-    );
-    assert!(spec("match.methods = ['GET']").required_format() < Format::WEB);
-
+fn each_key_is_valid_alone() {
     for keys in [
         "normalize_path = true",
         "strip_prefix = '/a'",
@@ -38,7 +32,6 @@ fn each_key_requires_format_11() {
         "response_headers.replace = [{ name = 'a', regex = 'b', replace = '' }]",
     ] {
         assert_eq!(check(&spec(keys)), [], "{keys}");
-        assert_eq!(spec(keys).required_format(), Format::WEB, "{keys}");
     }
 
     assert_eq!(

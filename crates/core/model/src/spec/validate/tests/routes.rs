@@ -207,11 +207,10 @@ fn a_route_with_conditions_shadows_no_other() {
 }
 
 #[test]
-fn each_setting_of_format_15_is_checked_and_requires_that_format() {
+fn passwords_error_pages_and_shared_addresses_are_checked() {
     use crate::spec::{ClusterSpec, UpstreamProtocol, from_toml, to_toml};
 
-    let read =
-        |spec: &ClusterSpec| from_toml(&to_toml(spec).unwrap()).map(|spec| spec.required_format());
+    let read = |spec: &ClusterSpec| from_toml(&to_toml(spec).unwrap()).map(drop);
     let mut spec = crate::samples::spec();
     spec.floating_ips.truncate(1);
 
@@ -224,7 +223,7 @@ fn each_setting_of_format_15_is_checked_and_requires_that_format() {
     };
     let user = |cost: u8| format!("basic_auth.users.anna = '$2y${cost}${}'", "a".repeat(53));
     for keys in [&user(16), "error_pages = [{}]"] {
-        assert_eq!(with_route(keys).unwrap(), crate::Format::GATEWAY);
+        with_route(keys).unwrap();
     }
 
     for (keys, problem) in [
@@ -250,9 +249,9 @@ fn each_setting_of_format_15_is_checked_and_requires_that_format() {
     spec.upstreams[1].address = spec.upstreams[0].address.clone();
     assert!(read(&spec).is_err());
     spec.upstreams[1].protocol = UpstreamProtocol::H2c;
-    assert_eq!(read(&spec).unwrap(), crate::Format::GATEWAY);
+    read(&spec).unwrap();
     spec.upstreams[1].address = "unix:/run/a.sock".to_owned();
-    assert_eq!(read(&spec).unwrap(), crate::Format::GATEWAY);
+    read(&spec).unwrap();
 }
 
 #[test]

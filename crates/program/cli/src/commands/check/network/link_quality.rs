@@ -74,20 +74,19 @@ fn evaluate(
             .saturating_sub(u64::try_from(echo.took.as_millis()).unwrap_or(u64::MAX) / 2),
     );
 
-    if let Some(there) = echo.clock {
-        let (differ, word) = match there.since(here) {
-            Duration::ZERO => (here.since(there), "behind"),
-            ahead => (ahead, "ahead of"),
-        };
+    let there = echo.clock;
+    let (differ, word) = match there.since(here) {
+        Duration::ZERO => (here.since(there), "behind"),
+        ahead => (ahead, "ahead of"),
+    };
 
-        // The offset is uncertain by half the round-trip time.
-        if differ > CLOCKS_DIFFER_MAX + echo.took / 2 {
-            found.warnings.push(format!(
-                "its clock is {:.1} s {word} this host's: enable NTP on both (`timedatectl \
-                 set-ntp true`)",
-                differ.as_secs_f64()
-            ));
-        }
+    // The offset is uncertain by half the round-trip time.
+    if differ > CLOCKS_DIFFER_MAX + echo.took / 2 {
+        found.warnings.push(format!(
+            "its clock is {:.1} s {word} this host's: enable NTP on both (`timedatectl \
+             set-ntp true`)",
+            differ.as_secs_f64()
+        ));
     }
 
     found
@@ -103,7 +102,7 @@ mod tests {
     fn echo(took: u64, ahead: i64) -> PingResult {
         PingResult {
             took: Duration::from_millis(took),
-            clock: Some(WallTime(NOW.0.saturating_add_signed(ahead))),
+            clock: WallTime(NOW.0.saturating_add_signed(ahead)),
             caller_incarnation: None,
         }
     }
@@ -111,15 +110,6 @@ mod tests {
     #[test]
     fn a_good_link_has_no_findings() {
         assert_eq!(evaluate(echo(12, -6), NOW, true, MAX), Findings::default());
-        let silent = PingResult {
-            clock: None,
-            ..echo(12, 0)
-        };
-        assert_eq!(
-            evaluate(silent, NOW, true, MAX),
-            Findings::default(),
-            "an older program has no clock"
-        );
     }
 
     #[test]

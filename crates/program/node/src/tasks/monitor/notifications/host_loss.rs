@@ -154,6 +154,7 @@ mod tests {
                 by: String::new(),
                 overrides: Vec::new(),
                 detection: Duration::ZERO,
+                is_attempt: false,
                 fence: None,
                 token: None,
                 steps: Vec::new(),
@@ -199,6 +200,7 @@ mod tests {
     /// Returns one problem that explains all alarms.
     fn summary(alarms: &[Alarm]) -> Summary {
         let problem = |first: &Alarm| Problem {
+            node_reasons: Vec::new(),
             cause: match first {
                 Alarm::RedundancyLost { .. } => Cause::Missing {
                     nodes: vec![OWNER],
