@@ -94,6 +94,7 @@ impl Hosts {
         let spec = from_toml(&text).unwrap();
         let addresses: Vec<_> = spec
             .floating_ips
+            .with_spares()
             .iter()
             .map(|ip| ip.address.unwrap().to_string())
             .collect();

@@ -81,7 +81,7 @@ fn apply(lab: &PersistentLab, provider: ProviderKind, servers: &str) {
     for (number, node) in (1..).zip(spec.nodes.iter_mut().filter(|node| node.kind.may_own())) {
         node.provider_server = Some(ServerName::new(format!("{servers}.{number}")).unwrap());
     }
-    spec.floating_ips.truncate(1);
+    spec.floating_ips.with_spares_mut().truncate(1);
 
     let mut ip = spec.floating_ips[0].clone();
     ip.name = "routed".parse().unwrap();

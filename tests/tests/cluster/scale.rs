@@ -90,6 +90,7 @@ async fn the_loss_of_an_owner_of_many_addresses_is_one_failover() {
 
         let [a, b, ..] = address.octets();
         spec.floating_ips
+            .with_spares_mut()
             .extend((1..FLOATING_IPS_MAX).map(|n| FloatingIpSpec {
                 name: format!("ip-{n}").parse().unwrap(),
                 address: Some(Ipv4Addr::new(a, b, 5, n.try_into().unwrap()).into()),

@@ -78,7 +78,7 @@ impl TwoSites {
         let file = this.0.folder.path().join("meet/cluster.toml");
         let mut spec = from_toml(&fs::read_to_string(&file).unwrap()).unwrap();
         edit(&mut spec);
-        if spec.floating_ips[0].provider.is_routed() {
+        if spec.floating_ips[0].reach().is_routed() {
             let route = move |to: &str| route_behind_source_filter(&router, to);
             this.1 = Some(ExecProvider::start(
                 this.0.folder.path(),

@@ -117,7 +117,7 @@ fn most_common<'a>(values: impl Iterator<Item = &'a String>) -> Option<&'a Strin
 /// address.
 pub(crate) fn unservable(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Option<String> {
     let hosts = reporting(wanted, checks);
-    wanted.floating_ips.iter().find_map(|ip| {
+    wanted.floating_ips.with_spares().iter().find_map(|ip| {
         let candidates = hosts
             .iter()
             .filter(|(node, _)| wanted.candidates(ip).any(|it| it.id == node.id));

@@ -66,7 +66,7 @@ pub struct ClientTraffic {
 impl ClientTraffic {
     /// Returns the data plane for the driver of an address.
     pub fn data_plane<M: NodeRuntime>(&self, ip: &FloatingIpSpec) -> Arc<dyn DataPlane> {
-        if ip.provider.is_routed() {
+        if ip.reach().is_routed() {
             Arc::new(RoutedDataPlane)
         } else {
             Arc::new(LeasedDataPlane::<M>(self.clone(), PhantomData))

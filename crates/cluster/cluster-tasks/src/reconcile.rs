@@ -31,6 +31,7 @@ use twinsite_controller::report::ping_interval;
 use twinsite_controller::report::report_interval;
 use twinsite_controller::{LeaseStopReason, election_order};
 use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::spec::Reach;
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{BootTime, ClusterSpec, Event, FloatingIpName, Owner, State, Token, Verdict};
 use twinsite_rooms::Sessions;
@@ -414,15 +415,15 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         ip: &FloatingIpSpec,
     ) -> Option<IpAddr> {
         let me = self.context.me;
-        let is_pointless = if ip.is_name() {
-            state.owner(&ip.name)?.node == me
-        } else if ip.provider.is_routed() {
-            spec.is_candidate(ip, me)
-                || self.context.ip_driver.of(&ip.name).is_some()
-                || self.closed.contains(&ip.name)
-        } else {
+        let is_pointless = match ip.reach() {
+            Reach::Name => state.owner(&ip.name)?.node == me,
+            Reach::Routed | Reach::Fixed => {
+                spec.is_candidate(ip, me)
+                    || self.context.ip_driver.of(&ip.name).is_some()
+                    || self.closed.contains(&ip.name)
+            }
             // The owner may change at any time, and `owner_changed` tells the probe of that.
-            false
+            Reach::Leased => false,
         };
         state.owner_address(ip).filter(|_| !is_pointless)
     }
@@ -532,7 +533,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
             // The driver binds and releases a non-routed address, and deals with the clients
             // at those moments. The connections of a name stay where they are.
-            if ip.is_routed_address() {
+            if ip.reach().is_routed_address() {
                 self.settle_routed_clients(ip, owner);
             }
 

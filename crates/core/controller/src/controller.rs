@@ -648,7 +648,7 @@ impl Controller {
     ) {
         let Some(spec) = &state.spec else { return };
 
-        for ip in &spec.floating_ips {
+        for ip in spec.floating_ips.with_spares() {
             if !seen.contains(&ip.name) {
                 continue;
             }

@@ -65,7 +65,7 @@ impl Controller {
                 pass.update_alarms();
             }
             EvaluationScope::Addresses(seen) => {
-                for ip in &spec.floating_ips {
+                for ip in spec.floating_ips.with_spares() {
                     let moving = state
                         .floating_ips
                         .get(&ip.name)
@@ -85,7 +85,7 @@ impl Controller {
                 pass.place_application();
             }
             EvaluationScope::Everything => {
-                for ip in &spec.floating_ips {
+                for ip in spec.floating_ips.with_spares() {
                     pass.place_address(ip);
                     pass.reconcile_routing(ip);
                 }
@@ -219,7 +219,7 @@ impl EvaluationPass<'_> {
     }
 
     fn reconcile_routing(&mut self, ip: &FloatingIpSpec) {
-        if !ip.provider.needs_calls() {
+        if !ip.reach().needs_calls() {
             return;
         }
 
@@ -267,7 +267,7 @@ impl EvaluationPass<'_> {
             return;
         };
 
-        let ips = view.spec.floating_ips.iter();
+        let ips = view.spec.floating_ips.with_spares().iter();
         let commands: Vec<_> = ips
             .filter_map(|ip| results::late_arrival(&view, ip))
             .collect();
@@ -602,6 +602,7 @@ impl EvaluationPass<'_> {
         let candidates = view
             .spec
             .floating_ips
+            .with_spares()
             .iter()
             .flat_map(|ip| view.spec.candidates(ip).map(move |node| (ip, node.id)));
         let grades = candidates
@@ -636,7 +637,12 @@ impl EvaluationPass<'_> {
     }
 
     fn judge_entrances(&mut self) {
-        let has_any = self.spec.floating_ips.iter().any(|ip| ip.joins.is_some());
+        let has_any = self
+            .spec
+            .floating_ips
+            .with_spares()
+            .iter()
+            .any(FloatingIpSpec::is_second_entrance);
         if !has_any {
             return;
         }

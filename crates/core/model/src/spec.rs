@@ -38,7 +38,9 @@ pub use acme::{
 pub use certificate::CertificateSpec;
 pub use drills::{BlockedWindow, Day, DayTime, DayTimeError, DrillsSpec};
 pub use dynamic::{DYNAMIC_ADDRESSES_MAX, ResolvedAddresses};
-pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
+pub use floating_ip::{
+    AddressRole, Failback, FloatingIpSpec, FloatingIps, OnQuorumUnknown, ProviderKind, Reach,
+};
 pub use health::{HealthSpec, PROBES_PER_SECOND_MAX, ProbeKind, ProbeOverrides, ProbeSettings};
 pub use media::{MediaPlan, MediaSpec, MeetingServer};
 pub use names::NEW_RECORD_TTL;
@@ -113,7 +115,7 @@ pub struct ClusterSpec {
     pub upstreams: Vec<UpstreamSpec>,
     /// The floating IPs.
     #[serde(rename = "floating_ip", default)]
-    pub floating_ips: Vec<FloatingIpSpec>,
+    pub floating_ips: FloatingIps,
     /// The server certificates. A client gets the first one that matches the requested name, or else the first in the list.
     #[serde(rename = "certificate", default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<CertificateSpec>,
@@ -176,7 +178,11 @@ impl ClusterSpec {
     /// Whether any node serves clients over TLS.
     pub fn speaks_tls(&self) -> bool {
         self.nodes.iter().any(|node| !node.https.is_empty())
-            || self.floating_ips.iter().any(|ip| !ip.tls_ports.is_empty())
+            || self
+                .floating_ips
+                .with_spares()
+                .iter()
+                .any(|ip| !ip.tls_ports.is_empty())
     }
 
     /// Returns the specification without the Redis servers and fixed entrances of removed nodes.
@@ -186,6 +192,7 @@ impl ClusterSpec {
         let is_member = |name: &NodeName| self.node_named(name).is_some();
         let mut spec = self.without_orphaned_servers();
         spec.floating_ips
+            .with_spares_mut()
             .retain(|ip| ip.node.as_ref().is_none_or(is_member));
         spec
     }
@@ -237,7 +244,10 @@ impl ClusterSpec {
     }
 
     pub fn floating_ip(&self, name: &FloatingIpName) -> Option<&FloatingIpSpec> {
-        self.floating_ips.iter().find(|ip| ip.name == *name)
+        self.floating_ips
+            .with_spares()
+            .iter()
+            .find(|ip| ip.name == *name)
     }
 
     /// Returns all IP addresses that the specification gives a node's host. Some may repeat.

@@ -256,7 +256,8 @@ impl NodeConfig {
 
     /// Returns the interface on which this host permanently configures a routed address, if any.
     pub fn permanent_interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
-        ip.is_routed_address()
+        ip.reach()
+            .is_routed_address()
             .then(|| self.named_interface(ip))
             .flatten()
     }
@@ -458,7 +459,11 @@ fn own_entry(
     })?;
 
     for name in node.interfaces.keys() {
-        let known = spec.floating_ips.iter().find(|ip| ip.name == *name);
+        let known = spec
+            .floating_ips
+            .with_spares()
+            .iter()
+            .find(|ip| ip.name == *name);
         if known.is_none_or(|ip| ip.provider == ProviderKind::Loopback) {
             let problem = format!(
                 "there is no floating IP `{name}` in {} that uses an interface",

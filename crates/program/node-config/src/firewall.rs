@@ -138,6 +138,7 @@ impl HostRules {
     ) -> Self {
         let floating = spec
             .floating_ips
+            .with_spares()
             .iter()
             .flat_map(FloatingIpSpec::socket_addresses);
         let exceptions: BTreeSet<_> = floating

@@ -38,7 +38,11 @@ impl DrillApi {
             .iter()
             .map(|node| (node.name.clone(), node.id))
             .collect();
-        let joining = spec.floating_ips.iter().filter(|ip| ip.joins.is_some());
+        let joining = spec
+            .floating_ips
+            .with_spares()
+            .iter()
+            .filter(|ip| ip.is_second_entrance());
         Self {
             client,
             nodes,

@@ -305,7 +305,7 @@ impl Rig {
             let began = Instant::now();
             last = self.state().await.unwrap_or_default();
             let is_served = |ip: &v1::FloatingIpState| ip.owner.is_some() && ip.operation.is_none();
-            let is_settled = last.floating_ips.len() == self.spec.floating_ips.len()
+            let is_settled = last.floating_ips.len() == self.spec.floating_ips.with_spares().len()
                 && last.floating_ips.iter().all(is_served)
                 && last
                     .upstreams

@@ -209,7 +209,7 @@ fn may_be_withdrawn(
 ) -> bool {
     let is_quorum_overdue = quorum_age > spec.timing().lease / 2;
     let rests_on_probe = spec.first_entrances().any(|ip| {
-        ip.address == Some(address) && !ip.provider.is_routed() && held(&ip.name).is_none()
+        ip.address == Some(address) && !ip.reach().is_routed() && held(&ip.name).is_none()
     });
     is_quorum_overdue && rests_on_probe
 }
@@ -268,7 +268,7 @@ fn observed_location(
         impl Fn(&FloatingIpName) -> Option<NodeId>,
     >,
 ) -> ObservedLocation {
-    let is_routed = ip.provider.is_routed();
+    let is_routed = ip.reach().is_routed();
     let ip = &ip.name;
     let owner = state.owner(ip);
     let is_at_own_site = |node: NodeId| spec.node(node).is_some_and(|node| node.site == *own_site);

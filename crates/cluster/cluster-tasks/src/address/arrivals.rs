@@ -96,7 +96,7 @@ fn has_arrived(
         .step(Step::Observe)
         .and_then(|step| step.finished)
         .map(|(_, result)| result);
-    if !ip.provider.needs_calls() {
+    if !ip.reach().needs_calls() {
         return observed.is_some() || operation.ended.is_some();
     }
     if observed == Some(StepResult::Done) {

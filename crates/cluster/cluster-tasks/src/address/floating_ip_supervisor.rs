@@ -33,7 +33,7 @@ pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
 /// Returns the ports of an address. The ports of a routed address need not be free, because every
 /// candidate serves it all the time.
 fn served_ports(ip: &FloatingIpSpec) -> ServedPorts {
-    let to_be_free = if ip.provider.is_routed() {
+    let to_be_free = if ip.reach().is_routed() {
         Vec::new()
     } else {
         ip.socket_addresses().collect()
@@ -116,7 +116,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         node_context: &NodeContext<M, P>,
         mut deps: impl FnMut(&FloatingIpSpec) -> Option<FloatingIpDeps>,
     ) {
-        for ip in &spec.floating_ips {
+        for ip in spec.floating_ips.with_spares() {
             let driver = self
                 .tasks
                 .get(&ip.name)
@@ -151,6 +151,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             |ip: &FloatingIpSpec| spec.is_candidate(ip, me) || may_own && is_leaving(&ip.name);
         let kept: BTreeSet<_> = spec
             .floating_ips
+            .with_spares()
             .iter()
             .filter(|ip| stays(ip))
             .map(|ip| &ip.name)
@@ -177,7 +178,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         spec: &ClusterSpec,
         closed: &BTreeSet<FloatingIpName>,
     ) {
-        for ip in &spec.floating_ips {
+        for ip in spec.floating_ips.with_spares() {
             let driver = self
                 .tasks
                 .get_mut(&ip.name)

@@ -447,7 +447,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     fn is_routed(&self, ip: &FloatingIpName) -> bool {
         let state = self.raft.state();
         let ip = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
-        ip.is_some_and(|ip| ip.provider.is_routed())
+        ip.is_some_and(|ip| ip.reach().is_routed())
     }
 
     fn leader(&self) -> Option<NodeId> {

@@ -24,7 +24,7 @@ impl ClientTraffic {
     ) -> BoxFuture<'static, ()> {
         // The clients of a routed address would reconnect to this same node until the provider has
         // changed its routes.
-        if ip.provider.is_routed() {
+        if ip.reach().is_routed() {
             self.handover_is_ready(&ip.name).map(drop).boxed()
         } else {
             self.drain::<M>(ip)

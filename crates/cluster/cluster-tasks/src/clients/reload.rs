@@ -111,7 +111,7 @@ impl ClientTraffic {
 
         let is_own =
             |ip: &&FloatingIpSpec| state.owner(&ip.name).is_some_and(|owner| owner.node == me);
-        let addresses = spec.service_ips().filter(|ip| !ip.is_name());
+        let addresses = spec.service_ips().filter(|ip| ip.reach().needs_relay());
         let owned: Vec<_> = addresses.filter(is_own).collect();
         let not_kept = |ip: &FloatingIpSpec, why: &str| ReloadRefusal::NotKept {
             ip: ip.name.clone(),

@@ -120,7 +120,7 @@ impl ClientTraffic {
             served
                 .iter()
                 .filter_map(|ip| spec.floating_ip(ip))
-                .filter(|ip| !(keeps_connections && ip.is_name()))
+                .filter(|ip| ip.reach().needs_relay() || !keeps_connections)
                 .map(|ip| self.drain::<M>(ip)),
         );
         let kept_requests = async {

@@ -195,8 +195,11 @@ impl ControllerHandle {
         raft: &Consensus<M>,
     ) -> Result<twinsite_controller::ProviderDigest, ControllerBusy> {
         let state = raft.state();
-        let mut ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
-        if !ips.any(|ip| ip.provider.needs_calls()) {
+        let mut ips = state
+            .spec
+            .iter()
+            .flat_map(|spec| spec.floating_ips.with_spares());
+        if !ips.any(|ip| ip.reach().needs_calls()) {
             return Ok(twinsite_controller::ProviderDigest::default());
         }
         self.inspect(move |controller| {

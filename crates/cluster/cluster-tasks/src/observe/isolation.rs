@@ -43,7 +43,7 @@ pub(crate) fn closable_entrances(
     spec: &ClusterSpec,
     node: NodeId,
 ) -> impl Iterator<Item = &FloatingIpSpec> {
-    let ips = spec.floating_ips.iter();
+    let ips = spec.floating_ips.with_spares().iter();
     ips.filter(move |ip| spec.may_close(ip) && spec.is_candidate(ip, node))
 }
 
@@ -131,7 +131,7 @@ impl EntranceProbe {
         owner: &NodeSpec,
         public: Option<Vec<IpAddr>>,
     ) -> Option<Self> {
-        if !first.provider.is_routed() {
+        if !first.reach().is_routed() {
             return Some(Self::Address((first.address?, first.probe_port()?).into()));
         }
 

@@ -106,7 +106,12 @@ impl ExternalProber {
             ))
         };
 
-        let wanted: BTreeMap<_, _> = spec.floating_ips.iter().filter_map(config).collect();
+        let wanted: BTreeMap<_, _> = spec
+            .floating_ips
+            .with_spares()
+            .iter()
+            .filter_map(config)
+            .collect();
         let mut running = self.running();
 
         // The target of a name changes with its owner. A port that has answered must still count

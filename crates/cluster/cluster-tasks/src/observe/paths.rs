@@ -191,6 +191,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         };
         let owned = spec
             .floating_ips
+            .with_spares()
             .iter()
             .filter(is_owned)
             .filter(|ip| self.has_network_path(&ip.name));
@@ -234,6 +235,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         };
         let measured: Vec<_> = spec
             .floating_ips
+            .with_spares()
             .iter()
             .filter_map(|ip| Some((ip, remote(ip)?)))
             .collect();
@@ -311,6 +313,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let mut addresses = self.network.public_addresses(node.id);
         let is_public = |own: &IpAddr| {
             spec.floating_ips
+                .with_spares()
                 .iter()
                 .filter_map(|ip| ip.address)
                 .any(|address| is_comparable(*own, address))
@@ -335,7 +338,12 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         let is_measured = |ip: &&FloatingIpSpec| {
             self.has_network_path(&ip.name) && spec.is_candidate(ip, self.context.me)
         };
-        let ips: Vec<_> = spec.floating_ips.iter().filter(is_measured).collect();
+        let ips: Vec<_> = spec
+            .floating_ips
+            .with_spares()
+            .iter()
+            .filter(is_measured)
+            .collect();
         let mut former_paths = std::mem::take(&mut self.own);
         let mut views = BTreeMap::new();
         let mut target_fault = None;

@@ -277,7 +277,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
         let mut providers = self.context.provider_statuses.each::<M>();
         let mut views = BTreeMap::new();
 
-        for ip in &spec.floating_ips {
+        for ip in spec.floating_ips.with_spares() {
             let mut view = FloatingIpView {
                 outside: outside
                     .get(&ip.name)
@@ -303,7 +303,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
 
             // The address moves through a provider's API. Only a host with credentials has a
             // status.
-            if ip.provider.needs_calls()
+            if ip.reach().needs_calls()
                 && let Some(status) = providers.remove(&ip.name)
             {
                 let provider = status.provider();
@@ -348,7 +348,7 @@ mod tests {
         let mut second = spec.floating_ips[0].clone();
         second.name = "second".parse().unwrap();
         let names = [spec.floating_ips[0].name.clone(), second.name.clone()];
-        spec.floating_ips = vec![spec.floating_ips[0].clone(), second];
+        spec.floating_ips = vec![spec.floating_ips[0].clone(), second].into();
 
         let me = spec.candidates(&spec.floating_ips[0]).next().unwrap().id;
         let state = State {

@@ -71,7 +71,11 @@ impl Drains {
         traffic: &ClientTraffic,
     ) {
         let me = (context.me, context.incarnation);
-        for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
+        for ip in state
+            .spec
+            .iter()
+            .flat_map(|spec| spec.floating_ips.with_spares())
+        {
             if self.0.contains_key(&ip.name) {
                 continue;
             }

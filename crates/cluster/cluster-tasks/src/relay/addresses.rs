@@ -55,7 +55,7 @@ impl AddressRoles {
 
         let roles = own.filter_map(|ip| {
             let address = relayed_address(ip)?;
-            let role = if ip.provider.is_routed() {
+            let role = if ip.reach().is_routed() {
                 let is_owner = state.owner(&ip.name).is_some_and(|owner| owner.node == me);
                 Role::Routed {
                     is_confirmed_here: is_owner && arrivals.of(&ip.name) != Arrival::Pending,

@@ -157,7 +157,7 @@ impl Relay {
             Ordering::Equal => is_planned,
             // The move takes it from an earlier process of this node. After that reload or restart,
             // this process accepts clients until the provider has changed the route.
-            Ordering::Less => ip.provider.is_routed() && (is_planned || was_process_lost),
+            Ordering::Less => ip.reach().is_routed() && (is_planned || was_process_lost),
             // A later process of this node was the owner.
             Ordering::Greater => false,
         }
@@ -188,7 +188,7 @@ impl Relay {
         let sweep = Sweep {
             ip: ip.name.clone(),
             address,
-            is_routed: ip.provider.is_routed(),
+            is_routed: ip.reach().is_routed(),
             targets,
         };
 
@@ -443,7 +443,7 @@ fn move_to_prepare<'a>(
     }
 
     // A provider takes its time, so a node that has missed the drain can still hand over.
-    if ip.provider.is_routed() && arrivals.of(&ip.name) == Arrival::Pending {
+    if ip.reach().is_routed() && arrivals.of(&ip.name) == Arrival::Pending {
         return assignment(state, &ip.name);
     }
     None

@@ -41,7 +41,7 @@ impl AdaptedConfig {
     /// validates. A port with TLS needs a certificate.
     fn open_ports(&self, spec: &mut ClusterSpec) {
         let has_certificate = spec.acme.is_some() || !spec.certificates.is_empty();
-        for ip in &mut spec.floating_ips {
+        for ip in spec.floating_ips.with_spares_mut() {
             // A cluster may have other ports in place of 80 and 443, unless a site takes them for
             // itself.
             let is_needed = |(_, scheme): &(u16, Scheme)| {
@@ -119,7 +119,7 @@ impl AdaptedConfig {
             sites: sites.into_iter().cloned().map(site).collect(),
             nodes: Vec::new(),
             upstreams: Vec::new(),
-            floating_ips: Vec::new(),
+            floating_ips: Vec::new().into(),
             certificates: Vec::new(),
             acme: None,
             routes: Vec::new(),

@@ -46,7 +46,7 @@ impl EntranceJudge {
             return Vec::new();
         }
 
-        let ips = view.spec.floating_ips.iter();
+        let ips = view.spec.floating_ips.with_spares().iter();
         ips.filter(|ip| view.spec.may_close(ip))
             .filter_map(|ip| self.judge_entrance(view, ip, before.get(&ip.name).copied()))
             .collect()

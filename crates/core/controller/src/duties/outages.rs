@@ -189,7 +189,7 @@ impl RunningOutage {
         let operation = view.operation(&ip.name)?;
 
         // A first placement interrupts no service, and a routed address is served during its move.
-        if operation.from.is_none() || ip.provider.is_routed() {
+        if operation.from.is_none() || ip.reach().is_routed() {
             return None;
         }
 
@@ -383,7 +383,7 @@ impl AddressMeter {
         let has_owner_reported = view
             .owner(&ip.name)
             .is_some_and(|owner| view.leader_term.reports.latest(owner.node).is_some());
-        let may_have_served = ip.provider.is_routed() && !has_owner_reported;
+        let may_have_served = ip.reach().is_routed() && !has_owner_reported;
         if !may_have_served && let Some(began) = without_quorum_since {
             let start = OutageStart::NoLaterThan(began);
             return Some(outage(start, "there was no quorum".to_owned()));
@@ -405,7 +405,7 @@ impl AddressMeter {
     fn start_of_failure(&self, view: &View<'_>, ip: &FloatingIpSpec) -> OutageStart {
         let now = view.wall_at(view.now);
         let has_served_until_release =
-            self.was_served && is_released(view, ip) && !ip.provider.is_routed();
+            self.was_served && is_released(view, ip) && !ip.reach().is_routed();
         if has_served_until_release {
             return OutageStart::At(now);
         }
@@ -438,7 +438,7 @@ impl AddressMeter {
         // An owner serves until its lease ends. A routed address needs no lease, and is served at
         // least until its node counts the quorum as lost.
         let quorum_timeout = 2 * timing.lease + timing.election_max;
-        let serves_for = if ip.provider.is_routed() {
+        let serves_for = if ip.reach().is_routed() {
             quorum_timeout
         } else {
             timing.lease

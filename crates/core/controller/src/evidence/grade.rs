@@ -202,7 +202,7 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Flaw> 
     let grade = match fault {
         // Only a lost carrier at the address's own interface is certain. For a routed address, the
         // host checks the interface of its route instead.
-        NoCarrier if !ip.provider.is_routed() => Grade::Dead,
+        NoCarrier if !ip.reach().is_routed() => Grade::Dead,
         // A probe or a client that arrives through the router refutes the host's own check.
         _ if is_owner && Outside::of(view, ip).passes_router() => return None,
         // A standby that lacks the router like the owner shares the owner's grade, or has no

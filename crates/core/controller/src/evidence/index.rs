@@ -128,6 +128,7 @@ impl Index {
             .collect();
         self.ips = spec
             .floating_ips
+            .with_spares()
             .iter()
             .enumerate()
             .map(|(place, ip)| (ip.name.clone(), place))

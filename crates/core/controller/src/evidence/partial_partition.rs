@@ -53,7 +53,7 @@ pub(crate) fn around(view: &View<'_>, node: NodeId) -> Option<PartialPartition> 
 
     // This comes last, because it reads all addresses.
     owned_addresses(view, node).next()?;
-    let is_routed = owned_addresses(view, node).any(|ip| ip.provider.is_routed());
+    let is_routed = owned_addresses(view, node).any(|ip| ip.reach().is_routed());
     let deadline = if is_routed {
         routed_deadline
     } else {

@@ -235,7 +235,7 @@ impl RouteStates {
         let serves_program = has_program && !troubled.contains_key(&RouteId::Program);
 
         let mut addresses = BTreeMap::new();
-        for ip in &view.spec.floating_ips {
+        for ip in view.spec.floating_ips.with_spares() {
             if !view.spec.is_candidate(ip, node) {
                 continue;
             }

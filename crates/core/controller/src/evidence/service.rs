@@ -74,14 +74,14 @@ fn for_new_clients(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
 
     let is_gone = owner.revoked || owner_state::of(view, ip, owner).is_gone();
     let receiver = provider_calls::receiver(view, ip).unwrap_or(owner.node);
-    if ip.is_name() && receiver != owner.node {
+    if ip.reach().is_cached() && receiver != owner.node {
         return at_former_owner(view, ip, receiver);
     }
     // The probes may miss the short time between a crash and the restart.
     if receiver == owner.node && owner_state::has_crashed(view, ip, owner) {
         return Service::Down(Failure::Vacant(Some(owner.node)));
     }
-    if ip.provider.is_routed() && (is_gone || receiver != owner.node) {
+    if ip.reach().is_routed() && (is_gone || receiver != owner.node) {
         return through_provider(view, ip, receiver);
     }
 
@@ -91,7 +91,7 @@ fn for_new_clients(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
         .operation(&ip.name)
         .and_then(|operation| Some(operation.from.as_ref()?.node));
     let is_held = holds(view, ip, owner);
-    if is_gone || (!is_held && moving_from.is_some() && !ip.provider.is_routed()) {
+    if is_gone || (!is_held && moving_from.is_some() && !ip.reach().is_routed()) {
         return Service::Down(Failure::Vacant(moving_from.or(Some(owner.node))));
     }
     if !ip.tls_ports.is_empty() && certificates::are_missing(view) {

@@ -133,6 +133,7 @@ impl<'a> View<'a> {
         let mut closures = self
             .spec
             .floating_ips
+            .with_spares()
             .iter()
             .filter_map(|ip| self.state.closure(&ip.name));
         let tie_delay = if closures.any(|closure| !closure.is_manual) {
@@ -176,7 +177,10 @@ impl<'a> View<'a> {
     }
 
     pub(crate) fn ip(&self, name: &FloatingIpName) -> Option<&'a FloatingIpSpec> {
-        self.spec.floating_ips.get(self.index.ip(name)?)
+        self.spec
+            .floating_ips
+            .with_spares()
+            .get(self.index.ip(name)?)
     }
 
     pub(crate) fn owner(&self, ip: &FloatingIpName) -> Option<&'a Owner> {
@@ -260,7 +264,7 @@ impl<'a> View<'a> {
 
         // While this leader was isolated, a silence said nothing about the owner. The owner of a
         // routed address may have served all the time.
-        let is_routed = || self.ip(ip).is_some_and(|ip| ip.provider.is_routed());
+        let is_routed = || self.ip(ip).is_some_and(|ip| ip.reach().is_routed());
         match self.leader_term.isolated_at.filter(|_| is_routed()) {
             Some(isolated_at) => silent_at.max(isolated_at + self.timing.lease),
             None => silent_at,

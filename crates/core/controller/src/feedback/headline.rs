@@ -182,8 +182,9 @@ fn served_entrances(view: &View<'_>) -> Vec<FloatingIpName> {
     let seconds = view
         .spec
         .floating_ips
+        .with_spares()
         .iter()
-        .filter(|ip| ip.joins.is_some());
+        .filter(|ip| ip.is_second_entrance());
     let entrances = seconds
         .flat_map(|ip| [Some(ip), view.spec.first_entrance(ip)])
         .flatten();

@@ -93,7 +93,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         keeps_connections(choice.kind, manual_moves::reason(request)) && can_keep(view, ip, target);
     let has_failed = |node: &NodeId| {
         tries_to_keep
-            && !ip.is_name()
+            && ip.reach().needs_relay()
             && view
                 .contact(*node)
                 .heard()
@@ -115,7 +115,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         failed_relays,
         streams: load.map_or(0, |load| load.streams),
         stranded_tunnels: match load {
-            Some(load) if tries_to_keep && !ip.is_name() => load.stranded_tunnels,
+            Some(load) if tries_to_keep && ip.reach().needs_relay() => load.stranded_tunnels,
             _ => 0,
         },
         keepers: loads
@@ -257,7 +257,7 @@ fn steps(
     fence: &MovePlanStep,
     commit: Duration,
 ) -> Vec<MovePlanStep> {
-    let provider = if ip.provider.needs_calls() {
+    let provider = if ip.reach().needs_calls() {
         ProviderProgress::Working
     } else {
         ProviderProgress::NotNeeded
@@ -281,7 +281,7 @@ fn steps(
             .and_then(|owner| view.contact(owner.node).heard());
         let mut what =
             "the owner hands its connections to the relay, or finishes their requests".to_owned();
-        if ip.is_name() {
+        if !ip.reach().needs_relay() {
             "the owner keeps its connections, and serves whoever still arrives"
                 .clone_into(&mut what);
         } else if owner.is_some_and(|report| report.load.has_program) {
@@ -296,7 +296,7 @@ fn steps(
         "the target gets the next token and the address",
         commit,
     ));
-    let arrival = if ip.is_name() {
+    let arrival = if ip.reach().is_cached() {
         let ttl = names::ttl(view, ip).as_secs();
         &format!("the name servers show the target's address, and clients follow within {ttl} s")
     } else {

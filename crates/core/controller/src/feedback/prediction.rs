@@ -8,6 +8,7 @@ use crate::moves::names;
 use crate::moves::placement::RESTART_WAIT;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::spec::Reach;
 use twinsite_model::state::failover_stats::{DurationPercentiles, MoveTrigger};
 use twinsite_model::{FailoverStats, NodeId};
 
@@ -63,7 +64,7 @@ pub(crate) fn usual_handover(
 
 /// Estimates the time until the route leads to the target: four commits, or the work of a provider.
 fn route_change(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> Prediction {
-    if !ip.provider.needs_calls() {
+    if !ip.reach().needs_calls() {
         return Prediction::by_timings(4 * USUAL_COMMIT_TIME);
     }
 
@@ -103,22 +104,15 @@ pub(crate) fn after_release(
     failover_stats: &FailoverStats,
     trigger: MoveTrigger,
 ) -> Prediction {
-    // In a planned move of a name, both hosts serve throughout.
-    if ip.is_name() && trigger == MoveTrigger::Planned {
-        return Prediction::by_timings(Duration::ZERO);
-    }
-    if ip.is_name() {
-        return usual_handover(view, ip, target).after(names::delay(view));
-    }
-
-    // The statistics mix all addresses, and a provider takes far longer than the cluster.
-    if ip.provider.needs_calls() {
-        let wait = if trigger == MoveTrigger::Released {
-            RESTART_WAIT
-        } else {
-            Duration::ZERO
-        };
-        return usual_handover(view, ip, target).after(wait);
+    let after_wait = |wait| usual_handover(view, ip, target).after(wait);
+    match (ip.reach(), trigger) {
+        // In a planned move of a name, both hosts serve throughout.
+        (Reach::Name, MoveTrigger::Planned) => return Prediction::by_timings(Duration::ZERO),
+        (Reach::Name, _) => return after_wait(names::delay(view)),
+        // The statistics mix all addresses, and a provider takes far longer than the cluster.
+        (Reach::Routed, MoveTrigger::Released) => return after_wait(RESTART_WAIT),
+        (Reach::Routed, _) => return after_wait(Duration::ZERO),
+        (Reach::Leased | Reach::Fixed, _) => {}
     }
 
     match failover_stats.handover(trigger) {
@@ -136,10 +130,10 @@ pub(crate) fn after_silence(
     failover_stats: &FailoverStats,
 ) -> Prediction {
     let arrival = match failover_stats.arrival() {
-        Some(arrival) if !ip.provider.needs_calls() => Prediction::measured(arrival),
+        Some(arrival) if !ip.reach().needs_calls() => Prediction::measured(arrival),
         _ => usual_handover(view, ip, target),
     };
-    if ip.is_name() {
+    if ip.reach().is_cached() {
         return arrival.after(names::delay(view));
     }
     arrival.after(view.timing.wait())

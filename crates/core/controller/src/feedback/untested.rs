@@ -3,6 +3,7 @@
 use crate::evidence::grade::{self, Outside};
 use crate::evidence::view::View;
 use twinsite_model::NodeId;
+use twinsite_model::spec::Reach;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 
 /// Returns one line for each untested part of the ways to the standbys of an address.
@@ -40,13 +41,12 @@ fn ports(view: &View<'_>, ip: &FloatingIpSpec, standby: NodeId) -> Option<String
 }
 
 fn route(view: &View<'_>, ip: &FloatingIpSpec, standby: NodeId) -> Option<String> {
-    let is_untested =
-        ip.provider.needs_calls() && view.state.move_result(&ip.name, standby).is_none();
-    let subject = if ip.is_name() {
-        "the change of the records"
-    } else {
-        "the provider's route"
+    let subject = match ip.reach() {
+        Reach::Name => "the change of the records",
+        Reach::Routed => "the provider's route",
+        Reach::Leased | Reach::Fixed => return None,
     };
+    let is_untested = view.state.move_result(&ip.name, standby).is_none();
     is_untested.then(|| {
         format!(
             "{subject} to {}: no verified move to it is on record",

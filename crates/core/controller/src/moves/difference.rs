@@ -108,7 +108,7 @@ pub(crate) fn timers(view: &View<'_>, ip: &FloatingIpSpec) -> Option<DifferenceT
 
         // No probe can reach the owner before the provider's route does, so the time starts then.
         let is_too_early = flaw.evidence.is_from_observers()
-            && ip.is_routed_address()
+            && ip.reach().is_routed_address()
             && provider_calls::is_on_way_to_owner(view, ip);
         let before = if is_too_early { None } else { before };
 
@@ -231,7 +231,7 @@ fn delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Duration {
     }
 
     let usual = usual_delay(view, ip, evidence);
-    if ip.is_name() {
+    if ip.reach().is_cached() {
         usual.max(names::delay(view))
     } else {
         usual
@@ -251,7 +251,7 @@ fn usual_delay(view: &View<'_>, ip: &FloatingIpSpec, evidence: Evidence) -> Dura
 
     match evidence {
         Evidence::Path(PathFault::NoCarrier | PathFault::LostRoute | PathFault::NoRoute)
-            if !ip.provider.is_routed() =>
+            if !ip.reach().is_routed() =>
         {
             SHORT_DELAY
         }
@@ -349,7 +349,7 @@ impl Difference {
         // did not, the next waits for `BACK_OFF_RESET_TIME` if it costs calls to a provider, or
         // breaks connections that work.
         let is_costly = evidence.is_from_observers()
-            && (ip.provider.is_routed() || Outside::of(view, ip).has_traffic_despite(&self.flaw));
+            && (ip.reach().is_routed() || Outside::of(view, ip).has_traffic_despite(&self.flaw));
         let last_attempt = recent
             .iter()
             .find(|made| is_costly && !made.has_helped && made.is_attempt);

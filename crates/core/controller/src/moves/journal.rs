@@ -37,7 +37,7 @@ pub(crate) fn observe_limit(view: &View<'_>, progress: ProviderProgress) -> Dura
 /// Timeout for an observer to reach the new owner. A provider may deliver the packets to neither
 /// host for a while.
 pub(crate) fn verify_limit(view: &View<'_>, ip: &FloatingIpSpec) -> Duration {
-    let gap = if ip.provider.needs_calls() {
+    let gap = if ip.reach().needs_calls() {
         2 * view.timing.provider_call
     } else {
         Duration::ZERO
@@ -220,7 +220,7 @@ impl Journal<'_> {
             .and_then(|view| view.held);
 
         let target = self.view.name(self.operation.target);
-        let routed = self.ip.provider.needs_calls();
+        let routed = self.ip.reach().needs_calls();
         let limit = observe_limit(self.view, provider_calls::progress(self.view, self.ip));
 
         let progress = if held != self.operation.token {
@@ -315,7 +315,7 @@ impl Journal<'_> {
     /// Returns for how long in this step the packets have gone to a former owner, although the
     /// provider shows the new route.
     fn route_lag(&self) -> Duration {
-        let is_shown = self.ip.provider.needs_calls()
+        let is_shown = self.ip.reach().needs_calls()
             && provider_calls::route(self.view, &self.ip.name) == Route::To(self.operation.target);
         if !is_shown {
             return Duration::ZERO;
@@ -426,7 +426,7 @@ impl Journal<'_> {
         // After a reload or a crash, a routed address goes to the next process of the same node.
         // The probes that failed in between are no evidence about that successor.
         let from = self.operation.from.as_ref();
-        let stays = self.ip.provider.is_routed() && from.is_some_and(|from| from.node == node.id);
+        let stays = self.ip.reach().is_routed() && from.is_some_and(|from| from.node == node.id);
         let is_successor = stays && self.operation.reason == Reason::OwnerStopped;
 
         // The decision has weighed its own faults. It is prepared sooner than a route changes.

@@ -29,7 +29,7 @@ pub(super) fn return_deadline(
         reason,
         Reason::OwnerSilent | Reason::OwnerStopped | Reason::OwnerReleased | Reason::OwnerRestarted
     );
-    if !ip.is_name() || !may_return {
+    if !ip.reach().is_cached() || !may_return {
         return None;
     }
 
@@ -40,7 +40,7 @@ pub(super) fn return_deadline(
 
 /// Returns the time that clients need to follow a changed route. It is zero for an address.
 pub(crate) fn ttl(view: &View<'_>, ip: &FloatingIpSpec) -> Duration {
-    if !ip.is_name() {
+    if !ip.reach().is_cached() {
         return Duration::ZERO;
     }
     provider_calls::newest(view, &ip.name).map_or(NEW_RECORD_TTL, |routing| routing.ttl)
@@ -48,7 +48,7 @@ pub(crate) fn ttl(view: &View<'_>, ip: &FloatingIpSpec) -> Duration {
 
 /// Returns the nodes other than the owner whose addresses DNS caches may still have.
 pub(crate) fn cached_nodes(view: &View<'_>, ip: &FloatingIpSpec) -> BTreeSet<NodeId> {
-    if !ip.is_name() || DisabledRule::CachesIgnored.is_seeded() {
+    if !ip.reach().is_cached() || DisabledRule::CachesIgnored.is_seeded() {
         return BTreeSet::new();
     }
 

@@ -24,6 +24,7 @@ use crate::lease::messages::ReleaseSource;
 use cause::{MoveNeed, move_need};
 use std::time::Duration;
 use target::{TargetChoice, choose};
+use twinsite_model::spec::AddressRole;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{BootTime, Command, NodeId, Owner, Reason, SafetyRule};
 
@@ -121,7 +122,7 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     // A restart needs no call to the provider, so it is quicker than the move of a routed address.
     let has_crashed = cause.reason == Reason::OwnerReleased;
     if has_crashed
-        && ip.provider.is_routed()
+        && ip.reach().is_routed()
         && let Some(owner) = owner
     {
         if has_successor(view, owner) {
@@ -213,7 +214,7 @@ fn is_first_placement(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
         made.ip != ip.name
             && view
                 .ip(&made.ip)
-                .is_some_and(|other| other.joins.is_some() || other.is_spare())
+                .is_some_and(|other| other.role() != AddressRole::Service)
     })
 }
 

@@ -53,7 +53,7 @@ pub(crate) enum ProviderProgress {
 }
 
 pub(crate) fn progress(view: &View<'_>, ip: &FloatingIpSpec) -> ProviderProgress {
-    if !ip.provider.needs_calls() {
+    if !ip.reach().needs_calls() {
         return ProviderProgress::NotNeeded;
     }
 
@@ -253,7 +253,7 @@ pub(crate) fn unable<'a>(
 pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     let is_reached =
         |(node, seen): (_, RoutingView)| seen.is_current() || !is_unable(view, &ip.name, node);
-    if !ip.provider.needs_calls() || routing_reports(view, &ip.name).any(is_reached) {
+    if !ip.reach().needs_calls() || routing_reports(view, &ip.name).any(is_reached) {
         return None;
     }
 
@@ -282,7 +282,7 @@ pub(crate) fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
 /// Returns the reason why a move requested now would fail at the provider, or `None` if some node's
 /// credentials work.
 pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
-    if !ip.provider.needs_calls() {
+    if !ip.reach().needs_calls() {
         return None;
     }
 
@@ -306,7 +306,7 @@ pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> 
 
 /// Returns the reason why an address is not yet routed to its committed owner, if that is the case.
 pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
-    if !ip.provider.needs_calls() {
+    if !ip.reach().needs_calls() {
         return None;
     }
 
@@ -349,7 +349,7 @@ pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
 /// Returns the node that gets the packets of an address. That is the former owner while a provider
 /// still routes them there.
 pub(crate) fn receiver(view: &View<'_>, ip: &FloatingIpSpec) -> Option<NodeId> {
-    if ip.provider.needs_calls()
+    if ip.reach().needs_calls()
         && let Some(routing) = newest(view, &ip.name)
         && let Some(node) = routing.to
     {
@@ -365,8 +365,9 @@ pub(crate) fn digest(view: &View<'_>) -> ProviderDigest {
     for ip in view
         .spec
         .floating_ips
+        .with_spares()
         .iter()
-        .filter(|ip| ip.provider.needs_calls())
+        .filter(|ip| ip.reach().needs_calls())
     {
         let Some(seen) = newest(view, &ip.name) else {
             continue;

@@ -33,7 +33,7 @@ pub(super) fn by_route(view: &View<'_>, ip: &FloatingIpSpec) -> BTreeSet<NodeId>
         nodes.extend(operation.from.as_ref().map(|from| from.node));
     }
 
-    if ip.provider.needs_calls() {
+    if ip.reach().needs_calls() {
         nodes.extend(provider_calls::receiver(view, ip));
         nodes.extend(responders(view, ip));
         let is_unsettled = provider_calls::route(view, &ip.name) == Route::Unsettled;

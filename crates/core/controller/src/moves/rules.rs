@@ -342,7 +342,7 @@ fn provider_ready(
             format!("{why}; allowed because the address is currently unserved"),
         ),
         Some(why) => (false, why),
-        None if ip.provider.needs_calls() => (
+        None if ip.reach().needs_calls() => (
             true,
             format!("{} responds and can move the address", ip.provider.as_str()),
         ),

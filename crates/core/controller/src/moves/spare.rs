@@ -154,13 +154,13 @@ impl<'a> Rehearsals<'a> {
     fn reason_to_pause(&self) -> Option<String> {
         let view = self.view;
         let settling_time = CALLS_AFTER_REAL_MOVE * view.timing.provider_call;
-        if self.ip.provider.needs_calls() && self.has_moved_within(self.ip, settling_time) {
+        if self.ip.reach().needs_calls() && self.has_moved_within(self.ip, settling_time) {
             return Some(format!("{} has just moved", self.ip.name));
         }
 
         // The time of a move must not include the wait for the provider's last task.
         let route = provider_calls::route(view, &self.spare.name);
-        let is_unsettled = self.spare.provider.needs_calls() && route == Route::Unsettled;
+        let is_unsettled = self.spare.reach().needs_calls() && route == Route::Unsettled;
         let has_error = provider_calls::obstacle(view, self.spare).is_some();
         if is_unsettled && (!has_error || self.has_spare_just_moved()) {
             let name = &self.spare.name;

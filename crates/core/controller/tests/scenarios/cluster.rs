@@ -513,7 +513,7 @@ impl Cluster {
             seen.unable = self.expired.contains(&node).then(why);
             if spec
                 .floating_ip(ip)
-                .is_some_and(|ip| ip.provider.needs_calls())
+                .is_some_and(|ip| ip.reach().needs_calls())
             {
                 provider.observe(node, entry, seen);
             }

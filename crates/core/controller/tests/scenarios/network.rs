@@ -95,7 +95,7 @@ impl Network {
                 .insert(FaultKind::Program, "program.check fails".to_owned());
         }
 
-        for ip in &spec.floating_ips {
+        for ip in spec.floating_ips.with_spares() {
             let seen = report.floating_ips.entry(ip.name.clone()).or_default();
             let broken = |fault: &PathFault| PathView::Broken {
                 fault: *fault,

@@ -8,7 +8,7 @@ use twinsite_model::{ClusterSpec, Command, FloatingIpName, Reason};
 
 fn with(cluster: &Cluster, ips: &[FloatingIpSpec]) -> OperatorAction {
     let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
-    spec.floating_ips = ips.to_vec();
+    spec.floating_ips = ips.to_vec().into();
     OperatorAction::Propose(Command::ApplySpec { spec: spec.into() })
 }
 
@@ -71,7 +71,7 @@ fn a_changed_address_stays_at_its_owner() {
     assert_eq!(cluster.owner_node(), Some(before.node));
     assert_eq!(
         cluster.core.state.spec.as_ref().unwrap().floating_ips,
-        [moved]
+        vec![moved].into()
     );
     cluster.run_until("the end of the move", Cluster::is_settled);
     assert_eq!(cluster.core.state.pending_spec, None);

@@ -32,6 +32,7 @@ impl State {
         // counts each address's moves beyond its guaranteed share. Only those, and the moves of
         // removed addresses, are dropped.
         let mut surplus: BTreeMap<&FloatingIpName, isize> = addresses
+            .with_spares()
             .iter()
             .map(|ip| (&ip.name, -HISTORY_PER_ADDRESS.cast_signed()))
             .collect();
@@ -41,7 +42,9 @@ impl State {
             }
         }
 
-        while self.history.len() > HISTORY_MAX.max(HISTORY_PER_ADDRESS * addresses.len()) {
+        while self.history.len()
+            > HISTORY_MAX.max(HISTORY_PER_ADDRESS * addresses.with_spares().len())
+        {
             let is_surplus =
                 |old: &Arc<Operation>| surplus.get(&old.ip).is_none_or(|count| *count > 0);
             // The history exceeds the sum of all shares, so a surplus move always exists.

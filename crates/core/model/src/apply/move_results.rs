@@ -77,7 +77,12 @@ impl State {
         };
         self.retain_move_results(|ip, node, _| route(former, ip, node) == route(spec, ip, node));
 
-        for spare in spec.floating_ips.iter().filter(|ip| ip.is_spare()) {
+        for spare in spec
+            .floating_ips
+            .with_spares()
+            .iter()
+            .filter(|ip| ip.is_spare())
+        {
             let has_changed =
                 |old| old != spare || !former.candidates(old).eq(spec.candidates(spare));
             if former.floating_ip(&spare.name).is_some_and(has_changed) {

@@ -86,7 +86,7 @@ impl State {
 
         let now = self.wall;
         let ip_spec = self.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
-        if !ip_spec.is_some_and(|ip| ip.provider.is_routed()) {
+        if !ip_spec.is_some_and(|ip| ip.reach().is_routed()) {
             return Err(Refusal::UnknownFloatingIp(ip.clone()));
         }
         if self.nodes.get(by).map(|recorded| recorded.incarnation) != Some(*incarnation) {
@@ -170,6 +170,7 @@ mod tests {
             let mut spec = samples::spec();
             let named = spec
                 .floating_ips
+                .with_spares_mut()
                 .iter_mut()
                 .find(|named| named.name == ip)
                 .unwrap();

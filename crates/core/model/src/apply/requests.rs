@@ -178,7 +178,7 @@ impl State {
             )
         });
 
-        let ips = spec.floating_ips.iter().map(|ip| {
+        let ips = spec.floating_ips.with_spares().iter().map(|ip| {
             let known = former.and_then(|spec| spec.floating_ip(&ip.name));
             entry(StateObject::FloatingIp(ip.name.clone()), known == Some(ip))
         });

@@ -10,7 +10,7 @@ use crate::apply::Effect;
 use crate::event::Event;
 use crate::ids::{FloatingIpName, NodeId, Revision};
 use crate::redis::RedisState;
-use crate::spec::{ClusterSpec, FloatingIpSpec, NodeSpec, validate};
+use crate::spec::{ClusterSpec, FloatingIpSpec, FloatingIps, NodeSpec, validate};
 use crate::state::failures::FailedOwners;
 use crate::state::shared_map::retain;
 use crate::state::ticket_keys::{self, TicketKey, TicketSecret};
@@ -160,11 +160,7 @@ impl State {
     }
 
     /// Installs a specification. With other floating IPs than its own, it stays pending.
-    fn install_with_addresses(
-        &mut self,
-        wanted: Arc<ClusterSpec>,
-        addresses: Option<Vec<FloatingIpSpec>>,
-    ) {
+    fn install_with_addresses(&mut self, wanted: Arc<ClusterSpec>, addresses: Option<FloatingIps>) {
         if let Some(floating_ips) = addresses {
             let in_force = ClusterSpec {
                 floating_ips,
@@ -184,7 +180,7 @@ impl State {
     /// An address that may be held keeps its old settings until its last token is fenced. A new
     /// address waits while it may be held under another name, because its own entry has no owner
     /// and would be assigned immediately.
-    fn addresses_in_force(&self, wanted: &ClusterSpec) -> Option<Vec<FloatingIpSpec>> {
+    fn addresses_in_force(&self, wanted: &ClusterSpec) -> Option<FloatingIps> {
         if !self.format.postpones_changes_of_held_addresses() {
             return None;
         }
@@ -225,6 +221,7 @@ impl State {
         // Each wanted entry keeps its old settings, stays out for now, or takes effect.
         let mut addresses: Vec<_> = wanted
             .floating_ips
+            .with_spares()
             .iter()
             .filter_map(|ip| match retiring.iter().find(|old| old.name == ip.name) {
                 Some(old) => Some(FloatingIpSpec::clone(old)),
@@ -236,6 +233,7 @@ impl State {
             .into_iter()
             .filter(|old| wanted.floating_ip(&old.name).is_none());
         addresses.extend(removed_but_held.cloned());
+        let addresses = FloatingIps::from(addresses);
         (addresses != wanted.floating_ips).then_some(addresses)
     }
 
@@ -292,7 +290,7 @@ impl State {
         }
         self.forget_removed_upstreams_and_nodes(&spec);
 
-        for ip in &spec.floating_ips {
+        for ip in spec.floating_ips.with_spares() {
             // Entries are never deleted, so that a name keeps its epoch if it is removed and added
             // again. Its fencing tokens therefore never repeat.
             self.floating_ips.entry(ip.name.clone()).or_default();
@@ -365,7 +363,12 @@ impl State {
                 .floating_ip(&ip.name)
                 .is_some_and(|known| same_address_ports_and_provider(known, ip))
         };
-        let coming: Vec<_> = new.floating_ips.iter().filter(|ip| !same(ip)).collect();
+        let coming: Vec<_> = new
+            .floating_ips
+            .with_spares()
+            .iter()
+            .filter(|ip| !same(ip))
+            .collect();
 
         for (name, entry) in &self.floating_ips {
             let leaves = new.floating_ip(name).is_none();

@@ -339,7 +339,7 @@ pub(crate) fn state_with_route_outages() -> State {
 pub(crate) fn spec_with_database() -> crate::ClusterSpec {
     let mut spec = spec();
     spec.routes[0].all_sites = true;
-    spec.floating_ips.truncate(1);
+    spec.floating_ips.with_spares_mut().truncate(1);
     spec.floating_ips[0].ports.push(5432);
 
     for (name, site) in [("one", "gra"), ("two", "wit")] {

@@ -243,7 +243,7 @@ pub(crate) fn state_with_pending_spec() -> State {
         ..state_with_redis()
     };
     let mut wanted = spec_with_redis();
-    wanted.floating_ips.remove(0);
+    wanted.floating_ips.with_spares_mut().remove(0);
     state.pending_spec = Some(Arc::new(wanted));
     state.spec_settled = Revision(40);
 

@@ -24,7 +24,7 @@ impl ClusterSpec {
         let is_other = move |other: &&FloatingIpSpec| {
             other.name != ip.name && other.joins.as_ref().unwrap_or(&other.name) == first
         };
-        self.floating_ips.iter().filter(is_other)
+        self.floating_ips.with_spares().iter().filter(is_other)
     }
 
     /// Whether an address may refuse its clients. A first entrance never does, and many clients
@@ -36,7 +36,7 @@ impl ClusterSpec {
 
     /// Gives each second entrance without ports those of the first.
     pub(super) fn with_inherited_ports(mut self) -> Self {
-        for index in 0..self.floating_ips.len() {
+        for index in 0..self.floating_ips.with_spares().len() {
             let ip = &self.floating_ips[index];
             let has_ports = !ip.ports.is_empty() || !ip.tls_ports.is_empty();
             if !has_ports && let Some(first) = self.first_entrance(ip) {

@@ -1,5 +1,11 @@
 //! Floating IPs in the specification.
 
+mod kinds;
+mod list;
+
+pub use kinds::{AddressRole, Reach};
+pub use list::FloatingIps;
+
 use super::values::cidr::Cidr;
 use super::values::duration::HumanDuration;
 use crate::ids::{FloatingIpName, InterfaceName, NodeName, SiteName};
@@ -35,17 +41,6 @@ pub enum ProviderKind {
 }
 
 impl ProviderKind {
-    /// Whether an outside party decides at which host the clients arrive. Each candidate then
-    /// serves without a lease.
-    pub const fn is_routed(self) -> bool {
-        !matches!(self, Self::Loopback | Self::Netlink)
-    }
-
-    /// Whether a move needs a provider call.
-    pub const fn needs_calls(self) -> bool {
-        !matches!(self, Self::Loopback | Self::Netlink | Self::Fixed)
-    }
-
     /// Returns the name used in output, logs and files.
     pub const fn as_str(self) -> &'static str {
         self.into_str()
@@ -145,7 +140,7 @@ pub struct FloatingIpSpec {
 impl FloatingIpSpec {
     /// Whether its owner goes on serving while there is no quorum.
     pub fn serves_without_quorum(&self) -> bool {
-        self.provider.is_routed()
+        self.reach().is_routed()
             && self
                 .on_quorum_unknown
                 .is_none_or(|policy| policy == OnQuorumUnknown::ServeFrozen)
@@ -162,7 +157,7 @@ impl FloatingIpSpec {
 
     /// Returns the owner's effective behaviour while it cannot confirm a quorum.
     pub fn on_quorum_unknown(&self) -> OnQuorumUnknown {
-        let usual = if self.provider.is_routed() {
+        let usual = if self.reach().is_routed() {
             OnQuorumUnknown::ServeFrozen
         } else {
             OnQuorumUnknown::Stop
@@ -178,11 +173,6 @@ impl FloatingIpSpec {
     pub fn socket_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         let at = |port: &u16| Some(SocketAddr::new(self.address?, *port));
         self.ports.iter().filter_map(at)
-    }
-
-    /// Whether it is a host's own address, which never moves.
-    pub fn is_fixed(&self) -> bool {
-        self.provider == ProviderKind::Fixed
     }
 }
 

@@ -4,7 +4,7 @@
 //! route is a DNS record: every candidate serves at its own public addresses, and the records point
 //! to those of the owner.
 
-use super::{ClusterSpec, DnsProviderKind, FloatingIpSpec, NodeSpec, ProviderKind};
+use super::{ClusterSpec, DnsProviderKind, FloatingIpSpec, NodeSpec, ProviderKind, Reach};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -23,11 +23,6 @@ impl ProviderKind {
             Self::Loopback | Self::Netlink | Self::HetznerRobot | Self::Fixed => None,
         }
     }
-
-    /// Whether this provider changes records, and moves no address.
-    pub const fn is_only_dns(self) -> bool {
-        matches!(self, Self::Cloudflare | Self::HetznerCloud | Self::Rfc2136)
-    }
 }
 
 impl FloatingIpSpec {
@@ -35,17 +30,11 @@ impl FloatingIpSpec {
         !self.records.is_empty()
     }
 
-    /// Whether every candidate has the same address bound, and a provider routes its packets to one.
-    pub const fn is_routed_address(&self) -> bool {
-        self.provider.is_routed() && !self.is_name()
-    }
-
     /// Returns the addresses that clients use while a node is the owner.
     pub fn addresses_at<'a>(&'a self, node: &'a NodeSpec) -> &'a [IpAddr] {
-        if self.is_name() {
-            &node.public_addresses
-        } else {
-            self.address.as_slice()
+        match self.reach() {
+            Reach::Name => &node.public_addresses,
+            Reach::Leased | Reach::Routed | Reach::Fixed => self.address.as_slice(),
         }
     }
 
@@ -92,7 +81,10 @@ impl FloatingIpSpec {
 impl ClusterSpec {
     /// Returns the floating IPs that have `records`, spares included.
     pub fn names(&self) -> impl Iterator<Item = &FloatingIpSpec> {
-        self.floating_ips.iter().filter(|ip| ip.is_name())
+        self.floating_ips
+            .with_spares()
+            .iter()
+            .filter(|ip| ip.is_name())
     }
 
     /// Returns the public addresses of all nodes.

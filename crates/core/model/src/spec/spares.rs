@@ -1,13 +1,9 @@
 //! Spare addresses. A *spare* is a floating IP without clients. Its moves are *rehearsals* of the
 //! failover of another address. See `docs/guides/spare-address.md`.
 
-use super::{Cidr, ClusterSpec, FloatingIpSpec, ProviderKind};
+use super::{AddressRole, Cidr, ClusterSpec, FloatingIpSpec, ProviderKind};
 
 impl FloatingIpSpec {
-    pub const fn is_spare(&self) -> bool {
-        self.spare_of.is_some()
-    }
-
     /// Fills the settings that a spare has left out.
     fn inherit_from(&mut self, first: &Self) {
         if self.provider == ProviderKind::unnamed() {
@@ -41,13 +37,16 @@ impl ProviderKind {
 impl ClusterSpec {
     /// Returns the floating IPs that have clients: all but the spares.
     pub fn service_ips(&self) -> impl Iterator<Item = &FloatingIpSpec> + Clone {
-        self.floating_ips.iter().filter(|ip| !ip.is_spare())
+        self.floating_ips
+            .with_spares()
+            .iter()
+            .filter(|ip| ip.role().has_clients())
     }
 
     /// Returns the spare of an address.
     pub fn spare_for(&self, ip: &FloatingIpSpec) -> Option<&FloatingIpSpec> {
-        let mut ips = self.floating_ips.iter();
-        ips.find(|spare| spare.spare_of.as_ref() == Some(&ip.name))
+        let mut ips = self.floating_ips.with_spares().iter();
+        ips.find(|spare| spare.role() == AddressRole::Spare(&ip.name))
     }
 
     /// Returns the address whose failover a spare rehearses.
@@ -59,7 +58,7 @@ impl ClusterSpec {
     /// operator who edits that copy changes them in one place.
     pub(super) fn without_inherited_lists(&self) -> Self {
         let mut spec = self.clone();
-        for spare in &mut spec.floating_ips {
+        for spare in spec.floating_ips.with_spares_mut() {
             let Some(first) = self.rehearsed_by(spare) else {
                 continue;
             };
@@ -76,7 +75,7 @@ impl ClusterSpec {
 
     /// Gives each spare the settings that it shares with its address.
     pub(super) fn with_complete_spares(mut self) -> Self {
-        for index in 0..self.floating_ips.len() {
+        for index in 0..self.floating_ips.with_spares().len() {
             if let Some(first) = self.rehearsed_by(&self.floating_ips[index]).cloned() {
                 self.floating_ips[index].inherit_from(&first);
             }

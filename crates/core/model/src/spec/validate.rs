@@ -123,7 +123,7 @@ fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    for (index, ip) in spec.floating_ips.iter().enumerate() {
+    for (index, ip) in spec.floating_ips.with_spares().iter().enumerate() {
         let place = key("floating_ip", index, &ip.name, "ports");
         all.extend(ip.socket_addresses().map(|at| (at, place.clone())));
 

@@ -174,8 +174,7 @@ impl State {
                 .and_then(|spec| spec.floating_ip(&operation.ip));
             // A planned move of a routed address interrupts no client, because the former owner
             // serves until the provider has changed the route.
-            let is_seamless =
-                operation.is_planned() && ip.is_some_and(|ip| ip.provider.is_routed());
+            let is_seamless = operation.is_planned() && ip.is_some_and(|ip| ip.reach().is_routed());
             return operation
                 .gap()
                 .filter(|_| !is_unverified)

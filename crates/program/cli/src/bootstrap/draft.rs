@@ -313,7 +313,7 @@ impl SpecDraft {
             return Err(DraftError::LocalSecondAddress(address));
         }
 
-        if !floating.provider.is_routed() {
+        if !floating.provider.reach().is_routed() {
             return floating
                 .interface
                 .as_ref()
@@ -345,7 +345,7 @@ impl SpecDraft {
         let floating = self
             .floating
             .as_ref()
-            .filter(|floating| floating.provider.is_routed())?;
+            .filter(|floating| floating.provider.reach().is_routed())?;
         floating
             .servers
             .iter()
@@ -512,7 +512,7 @@ impl SpecDraft {
              address = \"{second}\"\n"
         )?;
 
-        if second.is_ipv6() || !provider.is_routed() {
+        if second.is_ipv6() || !provider.reach().is_routed() {
             return writeln!(
                 text,
                 "provider = \"fixed\"\nnode = \"{}-1\"      # its host has this address",
@@ -632,7 +632,7 @@ mod tests {
         assert_eq!(
             (
                 spec.upstreams.len(),
-                spec.floating_ips.len(),
+                spec.floating_ips.with_spares().len(),
                 spec.routes.len()
             ),
             (3, 1, 2)

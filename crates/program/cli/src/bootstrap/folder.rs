@@ -614,8 +614,9 @@ fn node_toml(
 
     let called = spec
         .floating_ips
+        .with_spares()
         .iter()
-        .filter(|ip| ip.provider.needs_calls());
+        .filter(|ip| ip.reach().needs_calls());
     let tables: BTreeSet<_> = called.map(FloatingIpSpec::credentials_table).collect();
     text.extend(tables.into_iter().filter_map(provider_template));
 

@@ -88,6 +88,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
         let held = loaded
             .spec
             .floating_ips
+            .with_spares()
             .iter()
             .filter(|ip| may_hold(&loaded, ip));
         found.warnings.extend(held.filter_map(|ip| {
@@ -242,6 +243,7 @@ fn check_floating_ips(
     let held = loaded
         .spec
         .floating_ips
+        .with_spares()
         .iter()
         .filter(|ip| may_hold(loaded, ip));
 
@@ -254,7 +256,7 @@ fn check_floating_ips(
             Some(_) => ExpectedHolder::AnotherHost,
             None => ExpectedHolder::NoHost,
         };
-        let mut found: Vec<_> = if ip.provider.is_routed() {
+        let mut found: Vec<_> = if ip.reach().is_routed() {
             let lacks =
                 preflight_check_routed(address, loaded.node.permanent_interface(ip).as_ref()).err();
             lacks
@@ -326,12 +328,18 @@ const NOT_CHECKED: &str = "its servers were not checked, to keep within the prov
 /// Asks the providers where the addresses are routed and whether they can be moved. Read-only.
 fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
     let provider_clients = ProviderClients::new(&loaded.node.provider)?;
-    let ways = loaded.spec.floating_ips.iter().filter_map(|ip| {
-        Some((
-            &ip.name,
-            provider_clients.routing_api(ip.provider, Destination::of(&loaded.spec, ip, &[]))?,
-        ))
-    });
+    let ways = loaded
+        .spec
+        .floating_ips
+        .with_spares()
+        .iter()
+        .filter_map(|ip| {
+            Some((
+                &ip.name,
+                provider_clients
+                    .routing_api(ip.provider, Destination::of(&loaded.spec, ip, &[]))?,
+            ))
+        });
     let ways: Vec<_> = ways.collect();
     let mut found = Findings::default();
     if ways.is_empty() {

@@ -45,6 +45,7 @@ impl ShadowReporter {
     pub(super) fn new(spec: &ClusterSpec, json: bool) -> Self {
         let addresses = spec
             .floating_ips
+            .with_spares()
             .iter()
             .map(|ip| (ip.name.clone(), ip.label()));
 

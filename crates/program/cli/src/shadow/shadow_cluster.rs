@@ -156,7 +156,7 @@ impl ShadowCluster {
             .spec
             .as_ref()
             .and_then(|spec| spec.floating_ip(ip));
-        named.is_some_and(|ip| ip.provider.needs_calls())
+        named.is_some_and(|ip| ip.reach().needs_calls())
     }
 
     /// Updates the leadership. A leader steps down if it loses its quorum or its host; a successor

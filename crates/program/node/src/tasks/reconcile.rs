@@ -80,7 +80,7 @@ impl NodeComponents {
                 .any(|node| node.id == self.shared.node.me)
         });
         if is_candidate
-            && !ip.provider.is_routed()
+            && !ip.reach().is_routed()
             && let Some(interface) = self.config.interface(ip)
         {
             floating_ip_deps::prepare_address(ip, interface);
@@ -143,7 +143,11 @@ impl NodeHooks for NodeComponents {
 
         // The format decides whether addresses may share the tables of their rules.
         if before.spec.is_some() && before.format != state.format {
-            for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
+            for ip in state
+                .spec
+                .iter()
+                .flat_map(|spec| spec.floating_ips.with_spares())
+            {
                 self.prepare_address(ip, state);
             }
         }
@@ -153,7 +157,7 @@ impl NodeHooks for NodeComponents {
         let (Some(host), Some(guard)) = (&self.shared.relay, &self.shared.guard) else {
             return None;
         };
-        if ip.provider.is_routed() {
+        if ip.reach().is_routed() {
             let interface = self.config.permanent_interface(ip);
             return Some(floating_ip_deps::routed_deps(
                 ip,

@@ -14,7 +14,7 @@ pub fn fit_to_provider(scenario: &mut Scenario, text: &str, provider: ProviderKi
     let moves = scenario
         .steps()
         .any(|step| matches!(step.action, Action::Switchover(_)));
-    if !is_builtin || !moves || !provider.needs_calls() {
+    if !is_builtin || !moves || !provider.reach().needs_calls() {
         return;
     }
 

@@ -246,14 +246,14 @@ impl SpecChange {
             ..spec.clone()
         };
         if self.withdraw {
-            spec.floating_ips.clear();
+            spec.floating_ips.with_spares_mut().clear();
             // A site that may own no address has none to announce.
             spec.sites
                 .iter_mut()
                 .for_each(|site| site.announce = AnnounceMode::Site);
         }
 
-        for ip in &mut spec.floating_ips {
+        for ip in spec.floating_ips.with_spares_mut() {
             ip.interface = self.interface.clone().or(ip.interface.take());
         }
         spec

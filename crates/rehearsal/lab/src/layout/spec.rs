@@ -44,7 +44,7 @@ impl Layout {
                 .iter()
                 .map(|instance| self.upstream_spec(instance))
                 .collect(),
-            floating_ips: self.floating_ips(),
+            floating_ips: self.floating_ips().into(),
             certificates: self.https.as_deref().map(certificate).into_iter().collect(),
             acme: None,
             routes: vec![RouteSpec {

@@ -138,7 +138,7 @@ pub(super) async fn measure(
         median_millis(takeovers[..ROUNDS].iter().map(time).collect())
     };
     let spread = |it: &Takeover| it.all.saturating_sub(it.first);
-    let has_spread = rig.spec.floating_ips.len() > 1;
+    let has_spread = rig.spec.floating_ips.with_spares().len() > 1;
 
     // The node that has bootstrapped the cluster waits for Raft's start delay, and the others do
     // not.

@@ -106,7 +106,9 @@ impl Series {
                         ..first.clone()
                     })
                 };
-                spec.floating_ips.extend((1..size).filter_map(ip));
+                spec.floating_ips
+                    .with_spares_mut()
+                    .extend((1..size).filter_map(ip));
             }
             Self::EdgeNodes
             | Self::SimulatedEdges

@@ -51,6 +51,7 @@ pub(super) async fn measure(
     let addresses: Vec<_> = rig
         .spec
         .floating_ips
+        .with_spares()
         .iter()
         .filter_map(|ip| Some(SocketAddr::new(ip.address?, port)))
         .collect();

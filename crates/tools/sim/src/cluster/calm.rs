@@ -19,7 +19,7 @@ impl SimulationRun {
     }
 
     pub(super) fn calm_with(profile: Profile, run: &Run, mut spec: ClusterSpec) -> Self {
-        spec.floating_ips.truncate(1);
+        spec.floating_ips.with_spares_mut().truncate(1);
         spec.profile = profile;
 
         let mut cluster = Self::begin_with(run, |plan| {

@@ -317,7 +317,7 @@ impl Plan {
         };
 
         if self.host_probes == HostProbes::OnlyTarget || faults.iter().any(kills_target) {
-            for ip in &mut Arc::make_mut(&mut self.spec).floating_ips {
+            for ip in Arc::make_mut(&mut self.spec).floating_ips.with_spares_mut() {
                 ip.probe_target = Some(PROBE_TARGET);
             }
         }
@@ -452,8 +452,9 @@ impl Plan {
     fn is_routed(&self) -> bool {
         self.spec
             .floating_ips
+            .with_spares()
             .iter()
-            .any(|ip| ip.provider.is_routed())
+            .any(|ip| ip.reach().is_routed())
     }
 
     /// Draws a clock's drift.
@@ -501,7 +502,7 @@ impl Plan {
              {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within \
              {drift_ppm} ppm; {:?}; {} failovers; {} ports; format {}",
             spec.nodes.len(),
-            spec.floating_ips.len(),
+            spec.floating_ips.with_spares().len(),
             spec.profile,
             self.host_probes,
             spec.policy.failovers_max,
@@ -554,12 +555,16 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
     if random.bool() {
         spec.nodes.retain(|node| [1, 3, 5].contains(&node.id.0));
     }
-    spec.floating_ips.truncate(random.usize(1..=2));
+    spec.floating_ips
+        .with_spares_mut()
+        .truncate(random.usize(1..=2));
 
     if random.bool() {
         let all = random.bool();
-        let routed = random.usize(..spec.floating_ips.len());
-        for place in (0..spec.floating_ips.len()).filter(|place| all || *place == routed) {
+        let routed = random.usize(..spec.floating_ips.with_spares().len());
+        for place in
+            (0..spec.floating_ips.with_spares().len()).filter(|place| all || *place == routed)
+        {
             route_at_provider(&mut spec, place);
         }
 
@@ -569,6 +574,7 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
 
     if random.u32(..4) == 0 {
         spec.floating_ips
+            .with_spares_mut()
             .iter_mut()
             .for_each(|ip| ip.ports.truncate(1));
     }
@@ -581,7 +587,7 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
         HumanDuration(Duration::from_millis([0, 150, 1_000][random.usize(..3)]));
     spec.policy.healthy_upstreams_min = random.u32(0..=2);
     if random.u32(..5) == 0 {
-        for ip in &mut spec.floating_ips {
+        for ip in spec.floating_ips.with_spares_mut() {
             ip.failback = Failback::After(HumanDuration(Duration::from_secs(1)));
         }
     }
@@ -631,7 +637,7 @@ impl Plan {
         let mut spec = base();
         let ms = Duration::from_millis;
         spec.nodes.retain(|node| nodes.contains(&node.id.0));
-        spec.floating_ips.truncate(1);
+        spec.floating_ips.with_spares_mut().truncate(1);
 
         Self {
             spec: Arc::new(spec),

@@ -157,6 +157,7 @@ impl SimulationRun {
         let ips = plan
             .spec
             .floating_ips
+            .with_spares()
             .iter()
             .map(|ip| ip.name.clone())
             .collect();

@@ -27,6 +27,7 @@ pub(crate) fn floating_ips(spec: &ClusterSpec) -> Vec<FloatingIpName> {
     }
 
     spec.floating_ips
+        .with_spares()
         .iter()
         .filter_map(|ip| Some([ip.joins.clone()?, ip.name.clone()]))
         .flatten()

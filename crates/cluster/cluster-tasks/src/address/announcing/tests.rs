@@ -17,7 +17,7 @@ fn spec() -> ClusterSpec {
     let mut second = spec.floating_ips[0].clone();
     second.name = "second".parse().unwrap();
     second.address = "203.0.113.99".parse().ok();
-    spec.floating_ips.truncate(1);
+    spec.floating_ips.with_spares_mut().truncate(1);
     spec.floating_ips.push(second);
     for site in spec.sites.iter_mut().filter(|site| !site.witness) {
         site.announce = AnnounceMode::Floating;
@@ -28,6 +28,7 @@ fn spec() -> ClusterSpec {
 fn owned(spec: &ClusterSpec, moves: u64, owners: &[(NodeId, u64)]) -> State {
     let entries = spec
         .floating_ips
+        .with_spares()
         .iter()
         .zip(owners)
         .map(|(ip, (node, epoch))| {
@@ -294,7 +295,11 @@ fn announcements_are_ordered_across_addresses() {
     let spec = spec();
     let (here, far) = here_and_far(&spec);
     let of = |state: &State, public: OutsideView, second: OutsideView| {
-        let names = spec.floating_ips.iter().map(|ip| ip.name.clone());
+        let names = spec
+            .floating_ips
+            .with_spares()
+            .iter()
+            .map(|ip| ip.name.clone());
         let outside = names.zip([public, second]).collect();
         let held = |_: &FloatingIpName| None;
         let routed_to = |_: &FloatingIpName| None;

@@ -42,7 +42,7 @@ impl ProbePace {
         let pace = Self::of_unit(spec.timing().detection_unit());
         // Only a regular probe notices that a provider has completed a route, so routed addresses
         // keep the full pace.
-        let has_routed = spec.service_ips().any(|ip| ip.provider.needs_calls());
+        let has_routed = spec.service_ips().any(|ip| ip.reach().needs_calls());
         if has_routed {
             pace
         } else {

@@ -74,7 +74,7 @@ fn start(
     let prober = ExternalProber::new(Arc::clone(&owner) as _);
     prober.configure::<TokioRuntime>(&spec, |ip| {
         ip.address
-            .filter(|_| !(is_bound_here && ip.provider.is_routed()))
+            .filter(|_| !(is_bound_here && ip.reach().is_routed()))
     });
     (prober, owner)
 }

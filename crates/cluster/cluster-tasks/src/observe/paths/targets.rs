@@ -37,8 +37,8 @@ impl Targets {
         let may_own = spec.is_candidate(ip, me);
 
         // Every candidate has a routed address bound, so its probes of it would not leave the host.
-        let is_bound_here =
-            owner.is_some_and(|owner| owner.node == me) || (ip.is_routed_address() && may_own);
+        let is_bound_here = owner.is_some_and(|owner| owner.node == me)
+            || (ip.reach().is_routed_address() && may_own);
 
         // Only packets from the floating IP use its own gateway, so only its holder can test that
         // way.
@@ -146,7 +146,7 @@ fn private_ports(
     hosts: &BTreeMap<NodeId, Vec<IpAddr>>,
 ) -> BTreeMap<(NodeId, u16), ProbeTarget> {
     let is_voter = spec.node(me).is_some_and(|node| node.kind.votes());
-    if ip.provider.is_routed() || !is_voter {
+    if ip.reach().is_routed() || !is_voter {
         return BTreeMap::new();
     }
 

@@ -157,7 +157,10 @@ fn sites_share_one_authority() {
 #[test]
 fn the_cluster_serves_the_ports_of_all_sites() {
     let ports = |text: &str| {
-        let ip = merged(text, example()).floating_ips.remove(0);
+        let ip = merged(text, example())
+            .floating_ips
+            .with_spares_mut()
+            .remove(0);
         (ip.ports, ip.tls_ports)
     };
     assert_eq!(ports("a.org {\nrespond x\n}"), (vec![80, 443], vec![443]));

@@ -12,7 +12,7 @@ use twinsite_model::{BootTime, DisabledRule, NodeId, Owner};
 /// Whether a node can probe an address from outside. Candidates for a routed address cannot,
 /// because they have it bound locally.
 pub(crate) fn can_probe(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
-    !ip.is_routed_address()
+    !ip.reach().is_routed_address()
         || view
             .spec
             .candidates(ip)

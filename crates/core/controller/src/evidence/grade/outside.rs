@@ -232,7 +232,7 @@ impl<'a> Outside<'a> {
         let failing = self.failing(probe);
         let first = failing.first()?;
         let is_alone = failing.len() == 1;
-        let is_routed = self.ip.is_routed_address();
+        let is_routed = self.ip.reach().is_routed_address();
 
         // Success at another host usually puts the blame on the owner. But a fault in a provider's
         // routing, or in the observer's own MTU, spares all hosts' own addresses. In these cases

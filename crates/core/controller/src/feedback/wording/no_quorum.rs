@@ -57,12 +57,12 @@ impl QuorumLoss {
                 Fate::Frozen(*node)
             }
             (Some(OutsideView::Answered { node, .. }), _)
-                if self.have_leases_ended && !ip.provider.is_routed() =>
+                if self.have_leases_ended && !ip.reach().is_routed() =>
             {
                 Fate::Leased(*node)
             }
             (Some(OutsideView::Answered { .. }), _) => Fate::Ending,
-            (None, Some(owner)) if ip.provider.is_routed() && !self.heard.contains(&owner) => {
+            (None, Some(owner)) if ip.reach().is_routed() && !self.heard.contains(&owner) => {
                 Fate::OwnerMissing(owner)
             }
             (None, Some(owner)) if ip.serves_without_quorum() => Fate::Frozen(owner),

@@ -109,7 +109,7 @@ fn serves_without_lease(
 ) -> Option<BootTime> {
     let has_only_lost_its_lease =
         reason == Reason::OwnerSilent && !owner.revoked && view.contact(owner.node).is_heard();
-    if !ip.provider.is_routed() || !has_only_lost_its_lease {
+    if !ip.reach().is_routed() || !has_only_lost_its_lease {
         return None;
     }
 

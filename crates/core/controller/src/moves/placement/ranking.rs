@@ -102,7 +102,7 @@ pub(crate) fn ranked<'a>(
     let rank = |node: &NodeSpec| {
         // A restarted owner needs no call to the provider. It is prepared sooner than a route
         // changes, and its crash may be the only reason why probes, or the move to it, have failed.
-        let keeps_route = ip.provider.is_routed() && preference.restarted == Some(node.id);
+        let keeps_route = ip.reach().is_routed() && preference.restarted == Some(node.id);
         let drawback = grade::drawback(view, ip, node.id);
         let drawback = drawback.filter(|it| !keeps_route || !it.evidence.is_from_observers());
         let voter_fault = unsound.get(&node.id);

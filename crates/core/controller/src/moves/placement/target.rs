@@ -119,7 +119,7 @@ fn may_follow_reload(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, node: 
         return has_successor(view, owner);
     }
     // The successor needs no provider call, and the former process keeps its connections meanwhile.
-    if ip.provider.is_routed() {
+    if ip.reach().is_routed() {
         return false;
     }
 

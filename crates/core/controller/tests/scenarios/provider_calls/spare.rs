@@ -319,7 +319,7 @@ fn another_address_is_rehearsed_at_once_and_a_removed_spare_leaves_no_statistics
     assert_ne!(take_visits(&mut cluster), []);
 
     cluster.run(15 * SECOND);
-    spec.floating_ips.truncate(1);
+    spec.floating_ips.with_spares_mut().truncate(1);
     cluster.commit(Command::ApplySpec { spec: spec.into() });
     cluster.run(5 * SECOND);
     assert_eq!(FailoverStats::of(&cluster.core.state).rows().count(), 0);

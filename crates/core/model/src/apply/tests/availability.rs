@@ -169,7 +169,9 @@ fn a_manual_move_clears_failed_owners() {
 #[test]
 fn a_removed_address_stays_until_it_is_fenced() {
     let mut cluster = cluster();
-    let without = changed(&cluster, |spec| drop(spec.floating_ips.remove(0)));
+    let without = changed(&cluster, |spec| {
+        spec.floating_ips.with_spares_mut().remove(0);
+    });
     cluster.done(without.clone());
     assert!(
         in_force(&cluster, &ip()).is_some(),
@@ -265,7 +267,9 @@ fn ports_of_a_held_address_change_immediately() {
 #[test]
 fn members_change_while_a_specification_is_pending() {
     let mut cluster = cluster();
-    cluster.done(changed(&cluster, |spec| drop(spec.floating_ips.remove(0))));
+    cluster.done(changed(&cluster, |spec| {
+        spec.floating_ips.with_spares_mut().remove(0);
+    }));
     cluster.done(Command::RetireNode { node: NodeId(4) });
     let wanted = cluster.state.wanted_spec().unwrap();
     let spec = cluster.state.spec.as_ref().unwrap();

@@ -535,6 +535,7 @@ fn a_busy_address_does_not_displace_the_last_moves_of_the_others() {
         cluster.done(changed(&cluster, |spec| {
             let first = spec.floating_ips[0].clone();
             spec.floating_ips
+                .with_spares_mut()
                 .extend(
                     others
                         .iter()
@@ -603,7 +604,7 @@ fn tokens_grow_across_recovery_and_address_removal() {
     assert_eq!(cluster.state.session_token(), Token::new(2, 2));
 
     let mut without = samples::spec();
-    let kept = without.floating_ips.remove(0);
+    let kept = without.floating_ips.with_spares_mut().remove(0);
     cluster.done(Command::ApplySpec {
         spec: Arc::new(without.clone()),
     });
@@ -618,7 +619,7 @@ fn tokens_grow_across_recovery_and_address_removal() {
         begin(OperationKind::Placement, None, 1),
         &Refusal::UnknownFloatingIp(ip()),
     );
-    without.floating_ips.insert(0, kept);
+    without.floating_ips.with_spares_mut().insert(0, kept);
     cluster.done(Command::ApplySpec {
         spec: Arc::new(without),
     });

@@ -253,7 +253,7 @@ impl Draft {
     fn spec(&self) -> crate::ClusterSpec {
         let mut spec = samples::spec();
         match self.number {
-            0 => drop(spec.floating_ips.remove(0)),
+            0 => drop(spec.floating_ips.with_spares_mut().remove(0)),
             1 => drop(spec.upstreams.remove(self.upstream.min(3))),
             2 => drop(spec.nodes.remove(0)),
             5 => spec.floating_ips[self.ip].name = "renamed".parse().unwrap(),
@@ -367,6 +367,7 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
         };
         let coming: Vec<_> = is
             .floating_ips
+            .with_spares()
             .iter()
             .filter(|ip| !same(ip))
             .map(|ip| &ip.name)
@@ -548,10 +549,14 @@ fn held_addresses_stay(before: &State, after: &State) {
         let Some(old) = old else {
             // Removed under an earlier format: its address is not recorded, so no address may be
             // added.
-            let known =
-                |ip: &FloatingIpSpec| was.floating_ips.iter().any(|old| old.address == ip.address);
+            let known = |ip: &FloatingIpSpec| {
+                was.floating_ips
+                    .with_spares()
+                    .iter()
+                    .any(|old| old.address == ip.address)
+            };
             assert!(
-                is.floating_ips.iter().all(known),
+                is.floating_ips.with_spares().iter().all(known),
                 "{name} is held, and another address comes"
             );
             continue;
@@ -563,7 +568,11 @@ fn held_addresses_stay(before: &State, after: &State) {
             "{name} is held"
         );
 
-        let others = is.floating_ips.iter().filter(|ip| ip.name != *name);
+        let others = is
+            .floating_ips
+            .with_spares()
+            .iter()
+            .filter(|ip| ip.name != *name);
         assert!(
             others.into_iter().all(|ip| ip.address != old.address),
             "{name} is held under another name"

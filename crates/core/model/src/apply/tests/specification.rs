@@ -48,7 +48,7 @@ fn an_older_format_refuses_to_change_a_held_address() {
 
     // The other floating IP has no owner, but the address is not free.
     let give_away = |spec: &mut ClusterSpec| {
-        let gone = spec.floating_ips.remove(0);
+        let gone = spec.floating_ips.with_spares_mut().remove(0);
         spec.floating_ips[0].address = gone.address;
     };
     cluster.refused(changed(&cluster, give_away), &held);
@@ -62,7 +62,9 @@ fn an_older_format_renames_an_address_only_after_its_release() {
     let mut cluster = Cluster::in_format(Format::FIRST);
     cluster.move_to(OperationKind::Placement, 1);
     let removed = cluster.state.spec.as_ref().unwrap().floating_ips[0].clone();
-    cluster.done(changed(&cluster, |spec| drop(spec.floating_ips.remove(0))));
+    cluster.done(changed(&cluster, |spec| {
+        spec.floating_ips.with_spares_mut().remove(0);
+    }));
 
     let mut renamed = removed.clone();
     renamed.name = "renamed".parse().unwrap();
@@ -96,7 +98,9 @@ fn an_older_format_refuses_to_remove_an_address_that_is_being_moved() {
         operation,
     };
     cluster.refused(
-        changed(&cluster, |spec| drop(spec.floating_ips.remove(0))),
+        changed(&cluster, |spec| {
+            spec.floating_ips.with_spares_mut().remove(0);
+        }),
         &moving,
     );
     cluster.refused(changed(&cluster, rename), &moving);

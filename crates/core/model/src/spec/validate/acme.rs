@@ -186,7 +186,12 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     }
 
     // One reachable challenge suffices for a certificate.
-    let has_port = |port| spec.floating_ips.iter().any(|ip| ip.ports.contains(&port));
+    let has_port = |port| {
+        spec.floating_ips
+            .with_spares()
+            .iter()
+            .any(|ip| ip.ports.contains(&port))
+    };
     let is_reachable = |kind: &ChallengeKind| match kind {
         ChallengeKind::Http => has_port(80),
         ChallengeKind::TlsAlpn => has_port(443),
@@ -214,7 +219,7 @@ mod tests {
     fn spec(acme: &str, hosts: &[&str]) -> ClusterSpec {
         let mut spec = samples::spec_with_edge();
         spec.certificates.clear();
-        spec.floating_ips.truncate(1);
+        spec.floating_ips.with_spares_mut().truncate(1);
         spec.routes.truncate(1);
         spec.routes[0].hosts = hosts.iter().map(ToString::to_string).collect();
         ClusterSpec {

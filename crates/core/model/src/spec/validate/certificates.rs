@@ -54,7 +54,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
 
-    for (index, ip) in spec.floating_ips.iter().enumerate() {
+    for (index, ip) in spec.floating_ips.with_spares().iter().enumerate() {
         if ip.ports.contains(&443) && !ip.tls_ports.contains(&443) && !spec.has_tcp_route_at(443) {
             findings.add(
                 key("floating_ip", index, &ip.name, "ports"),

@@ -8,7 +8,7 @@ use super::floating_ips::is_incomplete_spare;
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec};
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
-    let ips = spec.floating_ips.iter().enumerate();
+    let ips = spec.floating_ips.with_spares().iter().enumerate();
     for (index, ip) in ips.filter(|(_, ip)| !is_incomplete_spare(ip)) {
         let key = |field| key("floating_ip", index, &ip.name, field);
         let problems = join_problem(spec, index, ip)
@@ -38,7 +38,7 @@ fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option
         ));
     };
     // Only earlier entries count, so an address cannot join itself or form a cycle.
-    let Some(first) = spec.floating_ips[..index]
+    let Some(first) = spec.floating_ips.with_spares()[..index]
         .iter()
         .find(|first| first.name == *name)
     else {
@@ -68,7 +68,7 @@ fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option
             format!("`{name}` joins `{other}` itself"),
             "name the first entrance",
         ))
-    } else if !ip.provider.is_routed() {
+    } else if !ip.reach().is_routed() {
         let problem = format!(
             "an address of `{}` cannot be a second entrance",
             ip.provider.as_str()
@@ -117,7 +117,7 @@ fn node_problem(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Option<Problem> {
 /// Warns of each second entrance that prefers the site of its first, or that shares its IP version
 /// with another entrance of the service.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
-    for (index, ip) in spec.floating_ips.iter().enumerate() {
+    for (index, ip) in spec.floating_ips.with_spares().iter().enumerate() {
         let key = |field| key("floating_ip", index, &ip.name, field);
         let Some(first) = spec.first_entrance(ip) else {
             continue;

@@ -6,8 +6,12 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
-    findings.count("floating_ip", spec.floating_ips.len(), 0..=FLOATING_IPS_MAX);
-    let ips = || spec.floating_ips.iter().enumerate();
+    findings.count(
+        "floating_ip",
+        spec.floating_ips.with_spares().len(),
+        0..=FLOATING_IPS_MAX,
+    );
+    let ips = || spec.floating_ips.with_spares().iter().enumerate();
     unique(
         ips().map(|(index, ip)| (&ip.name, key("floating_ip", index, &ip.name, "name"))),
         "give each floating IP its own name",
@@ -66,7 +70,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
 
     // Only the lease keeps two nodes from answering for an address that is not routed. Its owner
     // must therefore stop while it cannot confirm a quorum, which is also the default.
-    if !ip.provider.is_routed() && ip.on_quorum_unknown() != OnQuorumUnknown::Stop {
+    if !ip.reach().is_routed() && ip.on_quorum_unknown() != OnQuorumUnknown::Stop {
         findings.add(
             key("on_quorum_unknown"),
             "an address of provider `loopback` or `netlink` always stops with its lease",
@@ -138,7 +142,7 @@ fn check_address(
     }
 
     match ip.provider {
-        provider if provider.is_only_dns() => findings.add(
+        provider if provider.reach() == crate::spec::Reach::Name => findings.add(
             key("address"),
             format!(
                 "`{}` changes DNS records, and moves no address",
@@ -158,7 +162,7 @@ fn check_address(
             format!("{address} is in the loopback range: other hosts cannot reach it"),
             "write an address of the network that the hosts share, or `provider = \"loopback\"`",
         ),
-        provider if provider.needs_calls() && address.is_loopback() => findings.add(
+        provider if provider.reach().needs_calls() && address.is_loopback() => findings.add(
             key("provider"),
             format!(
                 "{address} is an address of the loopback range: no provider routes it to a server"
@@ -199,7 +203,7 @@ fn check_block(
     findings: &mut Findings,
 ) {
     let Some(block) = ip.block else { return };
-    if !ip.provider.needs_calls() {
+    if !ip.reach().needs_calls() {
         let problem = format!(
             "only a routing provider can move `{block}`, and `{}` is not one",
             ip.provider.as_str()
@@ -216,10 +220,10 @@ fn check_block(
         );
     }
 
-    let other = spec
-        .floating_ips
-        .iter()
-        .find(|other| other.name != ip.name && other.address.is_some_and(|it| block.contains(it)));
+    let other =
+        spec.floating_ips.with_spares().iter().find(|other| {
+            other.name != ip.name && other.address.is_some_and(|it| block.contains(it))
+        });
     if let Some(other) = other {
         findings.add(
             key,
@@ -268,6 +272,7 @@ fn check_gateway(
         );
     } else if spec
         .floating_ips
+        .with_spares()
         .iter()
         .any(|other| other.address == Some(gateway))
     {
@@ -308,6 +313,7 @@ fn check_probe_target(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findin
         );
     } else if spec
         .floating_ips
+        .with_spares()
         .iter()
         .any(|other| other.address == Some(host))
     {
@@ -397,7 +403,7 @@ fn on_one_machine(nodes: &[&NodeSpec]) -> bool {
 /// fail over. Also warns of a gateway that forwarded media would bypass.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     // A spare would only repeat the warnings of its address.
-    let ips = spec.floating_ips.iter().enumerate();
+    let ips = spec.floating_ips.with_spares().iter().enumerate();
     for (index, ip) in ips.filter(|(_, ip)| !ip.is_spare()) {
         let candidates: Vec<_> = spec.candidates(ip).collect();
         if ip.provider == ProviderKind::Loopback && !on_one_machine(&candidates) {
@@ -410,7 +416,9 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         }
 
         // A candidate has the routed address itself, so its probe would never leave its host.
-        if ip.is_routed_address() && spec.nodes.iter().all(|node| candidates.contains(&node)) {
+        if ip.reach().is_routed_address()
+            && spec.nodes.iter().all(|node| candidates.contains(&node))
+        {
             findings.add(
                 key("floating_ip", index, &ip.name, "provider"),
                 "every node carries this address itself, so none can probe it from outside",

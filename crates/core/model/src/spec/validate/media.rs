@@ -53,7 +53,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     // A failure of the plan that matters was reported above. The empty plan then collides with no
     // port.
     let plan = MediaPlan::of(spec).unwrap_or_default();
-    for (index, ip) in spec.floating_ips.iter().enumerate() {
+    for (index, ip) in spec.floating_ips.with_spares().iter().enumerate() {
         let taken = |port: &&u16| plan.iter().any(|(_, ports)| ports.all().contains(**port));
 
         // The ports collide only if media arrives at the floating IP.
@@ -123,6 +123,7 @@ fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
 fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
     if let Some(ip) = spec
         .floating_ips
+        .with_spares()
         .iter()
         .find(|ip| ip.provider == ProviderKind::Loopback)
     {
@@ -155,6 +156,7 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
 
         let other = spec
             .floating_ips
+            .with_spares()
             .iter()
             .find(|ip| !ip.is_name() && ip.has_ipv4_address() != address.is_ipv4());
         if let Some(ip) = other {
@@ -179,6 +181,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     {
         let on_network = spec
             .floating_ips
+            .with_spares()
             .iter()
             .any(|ip| ip.provider != ProviderKind::Loopback);
         if site.announce == AnnounceMode::Floating && on_network && !spec.media.forward {

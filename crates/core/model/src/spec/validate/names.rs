@@ -26,7 +26,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings,
     );
 
-    let ips = || spec.floating_ips.iter().enumerate();
+    let ips = || spec.floating_ips.with_spares().iter().enumerate();
     let records = ips().flat_map(|(index, ip)| {
         let place = key("floating_ip", index, &ip.name, "records");
         let names = ip.record_names().filter(|name| is_record_name(name));
@@ -64,7 +64,7 @@ fn node_problem(spec: &ClusterSpec, node: &NodeSpec) -> Option<(String, &'static
         if let Some(why) = unusable(*address) {
             return Some((format!("{address} {why}"), WRITE_THEM));
         }
-        let mut ips = spec.floating_ips.iter();
+        let mut ips = spec.floating_ips.with_spares().iter();
         if let Some(ip) = ips.find(|ip| ip.address == Some(*address) && !ip.is_fixed()) {
             return Some((
                 format!("{address} is the floating IP `{}`", ip.name),
@@ -81,7 +81,11 @@ fn node_problem(spec: &ClusterSpec, node: &NodeSpec) -> Option<(String, &'static
         ));
     }
 
-    let names = spec.floating_ips.iter().filter(|ip| ip.is_name());
+    let names = spec
+        .floating_ips
+        .with_spares()
+        .iter()
+        .filter(|ip| ip.is_name());
     for ip in names.filter(|ip| spec.is_candidate(ip, node.id)) {
         if node.public_addresses.is_empty() {
             let problem = format!("missing, and `{}` may point to this node", ip.name);
@@ -149,7 +153,7 @@ fn check_name(index: usize, ip: &FloatingIpSpec, findings: &mut Findings) {
 fn check_media(spec: &ClusterSpec, findings: &mut Findings) {
     const PROBLEM: &str = "no address floats, because the floating IP has `records`";
 
-    let mut ips = spec.floating_ips.iter();
+    let mut ips = spec.floating_ips.with_spares().iter();
     if spec.floating_ips.is_empty() || !ips.all(FloatingIpSpec::is_name) {
         return;
     }

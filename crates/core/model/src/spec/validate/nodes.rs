@@ -123,8 +123,9 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
     // A provider call names the target server, so every candidate needs a `provider_server`.
     let mut routed = spec
         .floating_ips
+        .with_spares()
         .iter()
-        .filter(|ip| ip.provider.needs_calls() && !ip.is_name() && !ip.provider.is_only_dns());
+        .filter(|ip| ip.reach() == crate::spec::Reach::Routed);
     if node.provider_server.is_none()
         && let Some(ip) =
             routed.find(|ip| spec.candidates(ip).any(|candidate| candidate.id == node.id))

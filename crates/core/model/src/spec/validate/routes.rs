@@ -467,7 +467,11 @@ fn splits_clients(spec: &ClusterSpec, route: &RouteSpec) -> bool {
         && route.hash_key.is_none()
         && route.sticky.is_none()
         && !route.has_rooms();
-    let has_two_entrances = spec.floating_ips.iter().any(|ip| ip.joins.is_some());
+    let has_two_entrances = spec
+        .floating_ips
+        .with_spares()
+        .iter()
+        .any(|ip| ip.joins.is_some());
     let needs_affinity = !spec.media.enabled || has_two_entrances;
     if !(forwards && is_by_address && needs_affinity) {
         return false;
@@ -490,7 +494,10 @@ fn warn_of_idle_keys(
 ) {
     // `ports` includes `tls_ports`.
     let is_served = |port: u16| {
-        spec.floating_ips.iter().any(|ip| ip.ports.contains(&port))
+        spec.floating_ips
+            .with_spares()
+            .iter()
+            .any(|ip| ip.ports.contains(&port))
             || spec
                 .nodes
                 .iter()

@@ -80,6 +80,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
                     );
                 } else if let Some(ip) = spec
                     .floating_ips
+                    .with_spares()
                     .iter()
                     .find(|ip| ip.address == Some(address))
                 {

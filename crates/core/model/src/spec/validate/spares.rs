@@ -4,7 +4,7 @@ use super::findings::{Findings, Problem, key};
 use crate::spec::{ClusterSpec, Failback, FloatingIpSpec};
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
-    for (index, ip) in spec.floating_ips.iter().enumerate() {
+    for (index, ip) in spec.floating_ips.with_spares().iter().enumerate() {
         if let Some((field, problem, remedy)) = problem(spec, index, ip) {
             findings.add(key("floating_ip", index, &ip.name, field), problem, remedy);
         }
@@ -14,7 +14,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 /// Returns the first error of the floating IP at `index`, if it is a spare.
 fn problem(spec: &ClusterSpec, index: usize, spare: &FloatingIpSpec) -> Option<Problem> {
     let name = spare.spare_of.as_ref()?;
-    let above = &spec.floating_ips[..index];
+    let above = &spec.floating_ips.with_spares()[..index];
     let Some(first) = above.iter().find(|first| first.name == *name) else {
         return Some((
             "spare_of",
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn a_spare_inherits_the_path_of_its_address() {
         let spec = from_toml(&with(SPARE)).unwrap();
-        let [first, spare] = &spec.floating_ips[..] else {
+        let [first, spare] = &spec.floating_ips.with_spares() else {
             panic!("{:?}", spec.floating_ips);
         };
 
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn a_spare_in_the_block_of_its_address_is_refused() {
         let mut spec = from_toml(&with(SPARE)).unwrap();
-        for ip in &mut spec.floating_ips {
+        for ip in spec.floating_ips.with_spares_mut() {
             ip.provider = ProviderKind::Ovh;
         }
 

@@ -78,6 +78,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
 fn listeners(spec: &ClusterSpec, port: u16) -> BTreeSet<bool> {
     let floating = spec
         .floating_ips
+        .with_spares()
         .iter()
         .filter(|ip| ip.ports.contains(&port));
     let has_port =
@@ -105,6 +106,7 @@ fn port_problem(spec: &ClusterSpec, route: &TcpRouteSpec) -> Option<Problem> {
     // take those requests.
     let is_probed = spec
         .floating_ips
+        .with_spares()
         .iter()
         .any(|ip| ip.probe_port() == Some(port))
         || spec.nodes.iter().any(|node| {

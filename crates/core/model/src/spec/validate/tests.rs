@@ -209,6 +209,7 @@ fn weak_configurations_get_warnings() {
         s.upstreams.retain(|u| u.site != site("sbg"));
         s.routes[1].upstreams.pop();
         s.floating_ips
+            .with_spares_mut()
             .iter_mut()
             .for_each(|ip| ip.sites = vec![site("gra")]);
     });

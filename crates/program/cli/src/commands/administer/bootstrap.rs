@@ -351,8 +351,9 @@ pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
              address; set `client_ips` at each [[tcp_route]] that is not public",
         )?;
     }
-    let has_api = |ip: &FloatingIpSpec| ip.is_routed_address() && ip.provider != ProviderKind::Exec;
-    if is_new && key_file.is_none() && spec.floating_ips.iter().any(has_api) {
+    let has_api =
+        |ip: &FloatingIpSpec| ip.reach().is_routed_address() && ip.provider != ProviderKind::Exec;
+    if is_new && key_file.is_none() && spec.floating_ips.with_spares().iter().any(has_api) {
         output::line(&format!(
             "warning: no host can move the floating IP yet; run `twinsite init --spec {} \
              --provider-key-file FILE`",
@@ -396,7 +397,12 @@ fn drafted_text(arguments: &InitArguments) -> Result<Option<String>, CliError> {
 /// Reads the credentials of the provider that routes the floating IP.
 fn read_router_account(path: &Path, spec: &ClusterSpec) -> Result<ProviderAccount, CliError> {
     let wrong = |why| CliError::Usage(format!("--provider-key-file {}: {why}", path.display()));
-    let Some(ip) = spec.floating_ips.iter().find(|ip| ip.is_routed_address()) else {
+    let Some(ip) = spec
+        .floating_ips
+        .with_spares()
+        .iter()
+        .find(|ip| ip.reach().is_routed_address())
+    else {
         let why = "no provider routes a floating IP; add --provider, or use --dns-key-file for \
              failover by DNS";
         return Err(wrong(why.to_owned()));
@@ -536,6 +542,7 @@ fn print_dns_records(spec: &ClusterSpec) -> Result<(), CliError> {
 
     let entrances = spec
         .floating_ips
+        .with_spares()
         .iter()
         .filter(|ip| spec.other_entrances(ip).next().is_some());
     let mut records = Vec::new();

@@ -173,6 +173,7 @@ async fn move_entrance(
     let Some(address) = address else {
         for ip in known
             .floating_ips
+            .with_spares()
             .iter()
             .filter(|ip| ip.node.as_ref() == Some(node))
         {
@@ -208,7 +209,12 @@ fn with_entrance_at(
         ip.node.as_ref() == Some(node) && ip.has_ipv4_address() == address.is_ipv4()
     };
     let mut wanted = known.clone();
-    let Some(entrance) = wanted.floating_ips.iter_mut().find(is_meant) else {
+    let Some(entrance) = wanted
+        .floating_ips
+        .with_spares_mut()
+        .iter_mut()
+        .find(is_meant)
+    else {
         return Err(CliError::Usage(format!(
             "--second-address {address}: {node} has no fixed entrance of that IP version; omit \
              the option"

@@ -135,7 +135,12 @@ fn secrets(spec: &ClusterSpec, kind: NodeKind) -> Vec<Secret> {
     let automatic = "the cluster replaces this itself";
     let has_acme = kind.serves() && spec.acme.is_some();
     let has_dns = has_acme && spec.acme.as_ref().is_some_and(|acme| acme.dns.is_some());
-    let has_provider = has_dns || spec.floating_ips.iter().any(|ip| ip.provider.needs_calls());
+    let has_provider = has_dns
+        || spec
+            .floating_ips
+            .with_spares()
+            .iter()
+            .any(|ip| ip.reach().needs_calls());
     let has_redis =
         !spec.redis.servers.is_empty() || spec.sessions.store != SessionStoreKind::Embedded;
 

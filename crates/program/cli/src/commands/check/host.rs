@@ -36,7 +36,13 @@ pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
     }
 
     let holds_on_interface = |ip| may_hold(loaded, ip) && loaded.node.interface(ip).is_some();
-    if loaded.spec.floating_ips.iter().any(holds_on_interface) {
+    if loaded
+        .spec
+        .floating_ips
+        .with_spares()
+        .iter()
+        .any(holds_on_interface)
+    {
         found.warnings.extend(audit_warning(Path::new("/")));
     }
 
@@ -129,6 +135,7 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
     for ip in loaded
         .spec
         .floating_ips
+        .with_spares()
         .iter()
         .filter(|ip| may_hold(loaded, ip))
     {
@@ -149,8 +156,9 @@ fn entrances_without_route(loaded: &HostConfig) -> impl Iterator<Item = String> 
     let probed = loaded
         .spec
         .floating_ips
+        .with_spares()
         .iter()
-        .filter(|ip| ip.joins.is_some() && loaded.me.kind.votes());
+        .filter(|ip| ip.is_second_entrance() && loaded.me.kind.votes());
     probed
         .filter(|ip| ip.address.is_some_and(|address| !has_route(address)))
         .map(|ip| {

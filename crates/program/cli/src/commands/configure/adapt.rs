@@ -269,6 +269,7 @@ fn print_whole(
 
     for (ip, _) in cluster
         .floating_ips
+        .with_spares()
         .iter()
         .zip(&former_ips)
         .filter(|(ip, former)| ip != former)

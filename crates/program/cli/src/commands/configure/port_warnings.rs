@@ -36,6 +36,7 @@ fn lost_tcp_routes(former: &ClusterSpec, wanted: &ClusterSpec) -> Vec<String> {
     };
     let floating = wanted
         .floating_ips
+        .with_spares()
         .iter()
         .flat_map(|ip| ip.ports.iter().copied());
     let own = wanted

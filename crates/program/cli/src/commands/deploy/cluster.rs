@@ -185,7 +185,7 @@ impl<'a> Cluster<'a> {
         };
 
         let is_movable = |name: &str| {
-            let mut ips = spec.floating_ips.iter();
+            let mut ips = spec.floating_ips.with_spares().iter();
             ips.any(|ip| ip.name.as_str() == name && !ip.is_fixed())
         };
         let ips = state.floating_ips.into_iter();

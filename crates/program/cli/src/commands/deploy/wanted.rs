@@ -80,7 +80,7 @@ pub(super) struct NetworkNeeds {
 impl NetworkNeeds {
     fn of(host: &HostConfig) -> Self {
         let HostConfig { spec, me, node, .. } = host;
-        let ips = spec.floating_ips.iter();
+        let ips = spec.floating_ips.with_spares().iter();
         let ips = ips.filter(|ip| spec.is_candidate(ip, me.id));
 
         let mut listeners = vec![me.peer, me.api];

@@ -37,7 +37,7 @@ pub(super) async fn run(
     let ip = ip.as_ref().or_else(|| only_first_entrance(&spec));
     let routed = ip
         .and_then(|name| spec.floating_ip(name))
-        .filter(|ip| ip.is_routed_address());
+        .filter(|ip| ip.reach().is_routed_address());
     let on = match (on, routed) {
         (Some(node), _) => Some(api_address(&client, node).await?),
         (None, Some(routed)) => outside_runner(&client, &spec, routed).await?,

@@ -131,7 +131,7 @@ impl Steps<'_> {
 
         for ip in &moving {
             self.move_to(ip, to).await?;
-            if ip.joins.is_some() {
+            if ip.is_second_entrance() {
                 self.open(ip).await?;
             }
         }

@@ -64,7 +64,14 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
         ),
         (
             "%HAS_SECOND_ENTRANCE%",
-            json!(known.spec.floating_ips.iter().any(|ip| ip.joins.is_some())),
+            json!(
+                known
+                    .spec
+                    .floating_ips
+                    .with_spares()
+                    .iter()
+                    .any(|ip| ip.is_second_entrance())
+            ),
         ),
         ("%FORWARDED%", json!(known.spec.media.forward)),
         ("%PROBE_PORT%", json!(ports.probe())),

@@ -115,7 +115,7 @@ fn left_open(known: &RenderInput, host: &Host<'_>, rules: &HostRules) -> Vec<Str
 
 fn open_at_node(known: &RenderInput, node: &NodeSpec) -> Result<Vec<String>, CliError> {
     let own = node.http.iter().chain(&node.https).map(SocketAddr::port);
-    let floating = known.spec.floating_ips.iter();
+    let floating = known.spec.floating_ips.with_spares().iter();
     let floating = floating.filter(|ip| known.spec.is_candidate(ip, node.id));
     let floating: Vec<_> = floating.collect();
     let ports = own.chain(floating.iter().flat_map(|ip| ip.ports.iter().copied()));

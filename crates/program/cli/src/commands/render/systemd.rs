@@ -113,6 +113,7 @@ fn settings(known: &RenderInput) -> Option<Fragment> {
         known
             .spec
             .floating_ips
+            .with_spares()
             .iter()
             .any(|ip| ip.address.as_ref().is_some_and(is))
     };

@@ -107,7 +107,7 @@ impl SyncTargets for Successors {
         };
         let Some(ip) = spec
             .floating_ip(ip)
-            .filter(|ip| ip.provider != ProviderKind::Loopback && !ip.is_name())
+            .filter(|ip| ip.provider != ProviderKind::Loopback && ip.reach().needs_relay())
         else {
             return Vec::new();
         };

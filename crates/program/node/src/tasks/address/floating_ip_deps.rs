@@ -179,6 +179,7 @@ pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderErr
     for ip in loaded
         .spec
         .floating_ips
+        .with_spares()
         .iter()
         .filter(|ip| may_hold(loaded, ip) && is_managed(ip))
     {

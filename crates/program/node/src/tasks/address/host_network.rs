@@ -124,7 +124,7 @@ impl NetworkReconciler {
     /// another entrance is better off with a refusal.
     async fn record_waiting_ports(&self, spec: &ClusterSpec, me: Option<NodeId>) {
         let waits = |ip: &&FloatingIpSpec| {
-            ip.provider.needs_calls() && spec.other_entrances(ip).next().is_none()
+            ip.reach().needs_calls() && spec.other_entrances(ip).next().is_none()
         };
         let ports_of = |me| {
             eligible_ips(spec, me)
@@ -143,7 +143,7 @@ impl NetworkReconciler {
     /// Removes a routed address once its `sites` exclude this node, and its route has left. The
     /// kernel would otherwise refuse this host's own connections to it.
     fn remove_excluded(&mut self, spec: &ClusterSpec, shared: &NodeShared) {
-        for ip in &spec.floating_ips {
+        for ip in spec.floating_ips.with_spares() {
             let Some((address, interface)) = ip.address.zip(self.config.permanent_interface(ip))
             else {
                 continue;
@@ -176,7 +176,7 @@ impl NetworkReconciler {
 
             // No rule may block a routed address. It may have some from a version that kept no
             // record.
-            if interface.is_some() || ip.provider.is_routed() {
+            if interface.is_some() || ip.reach().is_routed() {
                 self.managed.insert((ip.name.clone(), address));
             }
 

@@ -49,7 +49,11 @@ impl KernelNetwork {
             let configured = node.http.iter().chain([&node.peer]).map(SocketAddr::ip);
             configured.chain(public.of(node.id)).collect::<Vec<_>>()
         };
-        let floating = spec.floating_ips.iter().filter_map(|ip| ip.address);
+        let floating = spec
+            .floating_ips
+            .with_spares()
+            .iter()
+            .filter_map(|ip| ip.address);
         spec.nodes
             .iter()
             .flat_map(of_node)
@@ -138,7 +142,7 @@ impl HostNetwork for KernelNetwork {
         let mut reading = NetworkReading::default();
         let read = |ip: &&FloatingIpSpec| {
             // A routed address is on an interface that carries no packets.
-            let interface = if ip.provider.is_routed() {
+            let interface = if ip.reach().is_routed() {
                 None
             } else {
                 self.config.interface(ip)

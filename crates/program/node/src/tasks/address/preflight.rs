@@ -173,7 +173,7 @@ impl Preflight {
 
         // A routed address must be served at all times, or the provider would route clients to
         // a closed port.
-        if ip.provider.is_routed() && nothing_taken {
+        if ip.reach().is_routed() && nothing_taken {
             reasons.extend(seen.error);
         }
 
@@ -187,6 +187,7 @@ pub(crate) fn eligible_ips(
     node: NodeId,
 ) -> impl Iterator<Item = &FloatingIpSpec> {
     spec.floating_ips
+        .with_spares()
         .iter()
         .filter(move |ip| spec.candidates(ip).any(|candidate| candidate.id == node))
 }

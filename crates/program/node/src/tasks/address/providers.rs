@@ -94,7 +94,7 @@ impl ProviderCallRunners {
         for (name, provider_api) in &self.apis {
             if spec
                 .floating_ip(name)
-                .is_none_or(|ip| !ip.provider.needs_calls())
+                .is_none_or(|ip| !ip.reach().needs_calls())
             {
                 provider_api.retarget(None, |_| None);
                 // The known route, errors and problems describe the former provider.
@@ -105,8 +105,9 @@ impl ProviderCallRunners {
         let state = node.raft.state();
         for ip in spec
             .floating_ips
+            .with_spares()
             .iter()
-            .filter(|ip| ip.provider.needs_calls())
+            .filter(|ip| ip.reach().needs_calls())
         {
             let target = Some((
                 ip.provider,

@@ -32,6 +32,7 @@ use twinsite_controller::FaultKind;
 use twinsite_floating_ip::{HandshakeHold, IceCheckReader, boot_now};
 use twinsite_membership::{CheckedStream, credential};
 use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::spec::Reach;
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, Reason, State};
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::live_credentials::LiveCredentials;
@@ -78,14 +79,9 @@ pub(crate) struct HostRelay {
 
 /// Returns the addresses whose connections this host should be able to keep.
 pub fn relayed_addresses(loaded: &HostConfig) -> impl Iterator<Item = IpAddr> {
-    let is_disabled = loaded.node.keep_connections.0.is_zero();
-    let ips: &[_] = if is_disabled {
-        &[]
-    } else {
-        &loaded.spec.floating_ips
-    };
-    ips.iter()
-        .filter(|ip| !ip.is_spare() && can_keep(ip) && may_hold(loaded, ip))
+    let is_enabled = !loaded.node.keep_connections.0.is_zero();
+    let ips = loaded.spec.service_ips();
+    ips.filter(move |ip| is_enabled && can_keep(ip) && may_hold(loaded, ip))
         .filter_map(|ip| ip.address)
 }
 
@@ -294,9 +290,11 @@ impl HostRelay {
     /// successor's listeners.
     fn hold_handshakes(&self) {
         let spec = self.spec.load();
-        let routed = spec
-            .service_ips()
-            .filter(|ip| ip.is_name() || ip.provider.is_routed() && can_keep(ip));
+        let routed = spec.service_ips().filter(|ip| match ip.reach() {
+            Reach::Name => true,
+            Reach::Routed | Reach::Fixed => can_keep(ip),
+            Reach::Leased => false,
+        });
         let own = routed.filter(|ip| spec.candidates(ip).any(|node| node.id == self.me));
         let ports: Vec<_> = own.flat_map(|ip| local_ports(&spec, ip, self.me)).collect();
 
@@ -358,8 +356,9 @@ impl HostRelay {
     /// Records the connectivity checks of forwarded calls. It ends with the node, because a host
     /// has only one reader.
     pub(in crate::tasks) async fn read_ice_checks(self) {
-        let forwards =
-            |spec: &ClusterSpec| spec.media.forward && spec.floating_ips.iter().any(can_keep);
+        let forwards = |spec: &ClusterSpec| {
+            spec.media.forward && spec.floating_ips.with_spares().iter().any(can_keep)
+        };
         while !(self.is_enabled() && forwards(&self.spec.load())) {
             TokioRuntime::next_round(FORWARDING_POLL_INTERVAL).await;
         }

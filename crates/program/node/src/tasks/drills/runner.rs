@@ -247,9 +247,13 @@ impl DrillRunner {
         // Fetch the committed specification, because this node's copy may be stale. `DrillApi`
         // needs some address for that, and the drill's own is chosen afterwards.
         let named = call.ip.clone();
-        let any_ip = named
-            .clone()
-            .or_else(|| local_spec.floating_ips.first().map(|ip| ip.name.clone()));
+        let any_ip = named.clone().or_else(|| {
+            local_spec
+                .floating_ips
+                .with_spares()
+                .first()
+                .map(|ip| ip.name.clone())
+        });
         let any_ip = any_ip.ok_or_else(|| unknown_ip("the specification has no floating IP"))?;
         let spec = DrillApi::of(client.clone(), &local_spec, any_ip)
             .spec()

@@ -147,7 +147,7 @@ fn write_rehearsals(page: &mut MetricsPage, state: &State) {
 
     for (name, read) in gauges {
         page.begin(name, "gauge");
-        for spare in &spec.floating_ips {
+        for spare in spec.floating_ips.with_spares() {
             let Some(ip) = &spare.spare_of else { continue };
             for node in spec.candidates(spare) {
                 if let Some(value) = read(state.move_result(&spare.name, node.id)) {

@@ -302,7 +302,7 @@ fn close_calls_without_media(host: &HostRelay, state: &State, me: NodeId) {
         .service_ips()
         .filter(|ip| state.owner(&ip.name).is_some_and(|owner| owner.node == me));
 
-    for ip in owned.filter(|ip| !ip.provider.is_routed()) {
+    for ip in owned.filter(|ip| !ip.reach().is_routed()) {
         let Some(address) = ip.address else { continue };
         if spec.media.forward {
             host.reconnect_stranded(address, |_| spec.candidates(ip).any(|node| node.id != me));

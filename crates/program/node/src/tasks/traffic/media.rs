@@ -298,7 +298,7 @@ impl RoomReconnector {
                 .get(&ip.name)
                 .and_then(|entry| entry.operation.as_ref());
             let is_unassigned = operation.is_some_and(|operation| operation.token.is_none());
-            ip.provider.is_routed() && (is_unassigned || arrivals.of(&ip.name) == Arrival::Pending)
+            ip.reach().is_routed() && (is_unassigned || arrivals.of(&ip.name) == Arrival::Pending)
         };
 
         let mut ended = std::mem::take(&mut self.moving);
@@ -338,7 +338,12 @@ impl RoomReconnector {
         let spec = state.spec.as_ref();
         let site = spec.and_then(|spec| spec.site(&spec.upstream(upstream)?.site));
         let forwards = spec.is_some_and(|it| {
-            it.media.forward && it.floating_ips.iter().any(|ip| ip.address == Some(before))
+            it.media.forward
+                && it
+                    .floating_ips
+                    .with_spares()
+                    .iter()
+                    .any(|ip| ip.address == Some(before))
         });
         !forwards && site.is_some_and(|site| site.announced_ip != Some(before))
     }

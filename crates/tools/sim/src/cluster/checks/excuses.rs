@@ -132,9 +132,7 @@ impl SimulationRun {
             .excuses
             .moves_of(&ip.name)
             .any(|made| made.is_attempt && is_futile(made));
-        if obstacle.needs_observers()
-            && has_used_attempt
-            && (ip.provider.is_routed() || has_traffic)
+        if obstacle.needs_observers() && has_used_attempt && (ip.reach().is_routed() || has_traffic)
         {
             return NodeSet::MAX;
         }
@@ -176,7 +174,7 @@ impl SimulationRun {
             0 => Visibility::Invisible,
             _ if are_probes_disturbed => Visibility::Unlocated,
             _ if self.plan.host_probes.respond() => Visibility::Located,
-            2.. if !ip.provider.is_routed() => Visibility::Located,
+            2.. if !ip.reach().is_routed() => Visibility::Located,
             _ => Visibility::Unlocated,
         };
         let needs_target =
@@ -219,7 +217,7 @@ impl SimulationRun {
                 .is_some_and(|it| *it != PathQuality::Unreached)
         };
         let is_far = self.sight.is_far(node.id);
-        let can_probe = is_far || !ip.provider.is_routed();
+        let can_probe = is_far || !ip.reach().is_routed();
         match obstacle {
             Obstacle::GatewayDrops => is_far && has_reached(ip.ports.first()),
             Obstacle::LastPortDropped => can_probe && has_reached(ip.ports.last()),

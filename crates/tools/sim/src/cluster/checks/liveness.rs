@@ -188,7 +188,7 @@ impl LivenessChecker {
                 .enumerate()
                 .filter(|(_, node)| owners.contains(&node.id));
             let places = places.fold(0, |places, (place, _)| places | 1 << place);
-            (ip.name.clone(), places, ip.provider.is_routed())
+            (ip.name.clone(), places, ip.reach().is_routed())
         });
 
         // Edge nodes follow the voters, and belong to no majority.

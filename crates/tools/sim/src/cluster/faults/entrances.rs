@@ -81,11 +81,12 @@ pub(super) fn add_second_entrance(plan: &mut Plan) {
     spec.policy.failovers_max = 1_000;
     let is_routed = spec
         .floating_ips
+        .with_spares()
         .iter()
-        .filter(|ip| ip.provider.is_routed())
+        .filter(|ip| ip.reach().is_routed())
         .count()
         == 2;
-    spec.floating_ips.truncate(1);
+    spec.floating_ips.with_spares_mut().truncate(1);
 
     let sites: Vec<_> = spec
         .sites

@@ -143,6 +143,7 @@ impl Layout {
             plan.host_probes = HostProbes::Answered;
             Arc::make_mut(&mut plan.spec)
                 .floating_ips
+                .with_spares_mut()
                 .truncate(entrances);
         });
         cluster.found();
@@ -270,6 +271,7 @@ impl Layout {
         let owner = spec.node(self.receiver(&spec.floating_ips[0])?.id)?;
         let entrance = spec
             .floating_ips
+            .with_spares()
             .get(1)
             .and_then(|second| spec.node(self.receiver(second)?.id));
         let entrance = entrance.filter(|node| node.site != owner.site);
@@ -305,7 +307,7 @@ impl Layout {
     }
 
     fn is_second_closed(&self) -> bool {
-        let Some(second) = self.cluster.plan.spec.floating_ips.get(1) else {
+        let Some(second) = self.cluster.plan.spec.floating_ips.with_spares().get(1) else {
             return false;
         };
         self.receiver(second)
@@ -314,7 +316,7 @@ impl Layout {
 
     /// Whether a new client of each port can join a meeting now.
     fn serves_clients(&self) -> bool {
-        let ips = &self.cluster.plan.spec.floating_ips;
+        let ips = self.cluster.plan.spec.floating_ips.with_spares();
         ips[0].ports.iter().all(|port| {
             let connected = ips.iter().rev().find_map(|ip| self.connect(ip, *port));
             connected.is_some_and(|node| self.serves_meetings(node))

@@ -104,10 +104,13 @@ impl MaintenanceRun {
                 PolicySpec::default().drain_timeout;
 
             // The model is that of `netlink`, and a loopback address has no relay.
-            let ips = Arc::make_mut(&mut plan.spec).floating_ips.iter_mut();
+            let ips = Arc::make_mut(&mut plan.spec)
+                .floating_ips
+                .with_spares_mut()
+                .iter_mut();
             for (ip, number) in ips.zip(10..) {
                 ip.address = Some([203, 0, 113, number].into());
-                if !ip.provider.is_routed() {
+                if !ip.reach().is_routed() {
                     ip.provider = ProviderKind::Netlink;
                     ip.interface = InterfaceName::new("eth0").ok();
                 }
@@ -151,7 +154,7 @@ impl MaintenanceRun {
         self.settle();
         let resets = self.clients().resets.len();
         let has_fault = self.cluster.random.u32(..3) > 0 && !self.has_only_double_moves;
-        let ips = &self.cluster.plan.spec.floating_ips;
+        let ips = self.cluster.plan.spec.floating_ips.with_spares();
         let ip = ips[self.cluster.random.usize(..ips.len())].name.clone();
         let owner = self
             .cluster

@@ -79,7 +79,7 @@ impl Plan {
             Duration::from_secs(1) + Duration::from_nanos(6 * self.network_conditions.delay_min);
         spec.timing.provider_call.get_or_insert(HumanDuration(call));
 
-        if spec.floating_ips.len() == 1 {
+        if spec.floating_ips.with_spares().len() == 1 {
             for site in &mut spec.sites {
                 site.announce = AnnounceMode::default();
             }

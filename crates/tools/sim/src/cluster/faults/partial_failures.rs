@@ -139,7 +139,7 @@ impl SimulationRun {
                 PartialFailure::All(Obstacle::LastPortDropped)
                     if !self.plan.host_probes.respond() =>
                 {
-                    if ip.provider.is_routed() {
+                    if ip.reach().is_routed() {
                         1
                     } else {
                         spec.candidates(ip).count() - 1
@@ -168,7 +168,7 @@ impl SimulationRun {
     /// Whether probes can tell a black hole at the holder from one at the observer. If not, the
     /// manual's liveness rule promises only an alarm.
     fn locates_black_hole(&self, ip: &FloatingIpSpec) -> bool {
-        !ip.provider.is_routed() || self.plan.host_probes == HostProbes::Answered
+        !ip.reach().is_routed() || self.plan.host_probes == HostProbes::Answered
     }
 
     /// Keeps an obstacle at the holder of an address, and at no other host.
@@ -209,7 +209,7 @@ impl SimulationRun {
             .filter(|node| self.plan.spec.candidates(ip).any(|it| it.id == node.id));
         candidates.find(|node| node.kernel.obstacle().is_none_or(Obstacle::is_harmless))?;
 
-        let is_routed = ip.provider.is_routed();
+        let is_routed = ip.reach().is_routed();
         let probes = self.plan.host_probes;
         let detection = match obstacle {
             Obstacle::Full | Obstacle::Busy => return None,

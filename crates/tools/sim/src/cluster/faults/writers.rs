@@ -61,7 +61,7 @@ fn add_database(plan: &mut Plan) {
 
     let spec = Arc::make_mut(&mut plan.spec);
     spec.redis = base().redis;
-    for ip in &mut spec.floating_ips {
+    for ip in spec.floating_ips.with_spares_mut() {
         ip.ports.push(PORT);
     }
 

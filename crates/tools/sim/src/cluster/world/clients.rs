@@ -55,6 +55,7 @@ impl Clients {
     ) -> Self {
         let names = spec
             .floating_ips
+            .with_spares()
             .iter()
             .filter_map(|ip| Some((ip.address?, ip.name.clone())))
             .collect();

@@ -100,7 +100,7 @@ impl SimulationRun {
             return self.change_profile(number);
         }
 
-        let ips = &self.plan.spec.floating_ips;
+        let ips = self.plan.spec.floating_ips.with_spares();
         let ip = ips[self.random.usize(..ips.len())].name.clone();
 
         let is_spare = self.plan.spec.service_ips().all(|it| it.name != ip);

@@ -118,6 +118,7 @@ impl ProbeModel {
             .collect();
         let addresses = spec
             .floating_ips
+            .with_spares()
             .iter()
             .filter_map(|ip| Some((ip.address?, ip.name.clone())))
             .collect();
@@ -131,6 +132,7 @@ impl ProbeModel {
 
         let ports = spec
             .floating_ips
+            .with_spares()
             .first()
             .map(|ip| ip.ports.clone())
             .unwrap_or_default();

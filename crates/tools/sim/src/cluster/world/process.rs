@@ -105,6 +105,7 @@ pub(crate) async fn begin(
     let routed = start
         .spec
         .floating_ips
+        .with_spares()
         .iter()
         .filter(|ip| start.provider.routes(&ip.name));
     let providers = routed.map(|ip| {

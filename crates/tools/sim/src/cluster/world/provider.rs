@@ -191,8 +191,9 @@ impl SimProvider {
         let mut addresses = BTreeMap::new();
         for ip in spec
             .floating_ips
+            .with_spares()
             .iter()
-            .filter(|ip| ip.provider.needs_calls())
+            .filter(|ip| ip.reach().needs_calls())
         {
             let mut address = Address {
                 zone: ip.is_name().then(|| Zone::new(&hosts, Executor::random())),

@@ -69,7 +69,10 @@ impl RoutingTable {
 
         // The preferred sites follow the owners of the floating IPs.
         if is_rebuilt || !before.floating_ips.ptr_eq(&state.floating_ips) {
-            let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
+            let ips = state
+                .spec
+                .iter()
+                .flat_map(|spec| spec.floating_ips.with_spares());
 
             // Requests at the node's own addresses use the order of the first floating IP.
             table.default_order = site_order(state, ips.clone().next());
@@ -257,6 +260,7 @@ impl RoutingTable {
             short_keep_alive: short_keep_alive::floating_ips(spec).into(),
             tls_ports: Arc::new(
                 spec.floating_ips
+                    .with_spares()
                     .iter()
                     .map(|ip| (ip.name.clone(), ip.tls_ports.clone()))
                     .collect(),

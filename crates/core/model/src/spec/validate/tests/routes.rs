@@ -212,7 +212,7 @@ fn passwords_error_pages_and_shared_addresses_are_checked() {
 
     let read = |spec: &ClusterSpec| from_toml(&to_toml(spec).unwrap()).map(drop);
     let mut spec = crate::samples::spec();
-    spec.floating_ips.truncate(1);
+    spec.floating_ips.with_spares_mut().truncate(1);
 
     let with_route = |keys: &str| {
         let routes = vec![toml::from_str(&format!("name = 'a'\n{keys}")).unwrap()];

@@ -16,6 +16,7 @@ fn sites() {
             }
             s.upstreams.iter_mut().for_each(|u| u.site = site("gra"));
             s.floating_ips
+                .with_spares_mut()
                 .iter_mut()
                 .for_each(|ip| ip.sites = vec![site("gra")]);
         },
@@ -42,6 +43,7 @@ fn sites() {
         "may not own any floating IP",
         |s| {
             s.floating_ips
+                .with_spares_mut()
                 .iter_mut()
                 .for_each(|ip| ip.sites = vec![site("gra")]);
         },
@@ -49,7 +51,7 @@ fn sites() {
     found(
         "site[2] (sbg).announce",
         "may not own any floating IP",
-        |s| s.floating_ips.clear(),
+        |s| s.floating_ips.with_spares_mut().clear(),
     );
 
     let alone = findings(|s| {
@@ -57,7 +59,7 @@ fn sites() {
         s.nodes.truncate(1);
         s.upstreams.truncate(2);
         s.routes.clear();
-        s.floating_ips.clear();
+        s.floating_ips.with_spares_mut().clear();
     });
     assert_eq!(
         alone[0].to_string(),

@@ -170,7 +170,7 @@ impl Cluster {
                 }
             });
 
-            if spec.floating_ip(ip).unwrap().provider.is_routed() {
+            if spec.floating_ip(ip).unwrap().reach().is_routed() {
                 self.routed_to = self
                     .calls
                     .make(node, entry, ProviderCallOutcome::Accepted)
