@@ -271,7 +271,7 @@ fn print_whole(
         .floating_ips
         .with_spares()
         .iter()
-        .zip(&former_ips)
+        .zip(former_ips.with_spares())
         .filter(|(ip, former)| ip != former)
     {
         warnings.push(format!(
