@@ -120,8 +120,10 @@ impl SingleNode {
         }
     }
 
-    /// Commits the specification and this node's incarnation.
+    /// Commits the format, the specification and this node's incarnation.
     pub(crate) async fn commit_spec(&self) {
+        let format = Format::NEWEST;
+        self.commit(Command::RaiseFormat { format }).await;
         self.commit(Command::ApplySpec {
             spec: Arc::new(self.spec.clone()),
         })

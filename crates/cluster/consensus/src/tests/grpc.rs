@@ -251,6 +251,7 @@ fn message(from: u64, to: u64) -> pb::ExchangeRequest {
             from,
             to,
             disk: from,
+            history: Some(crate::LogHistory::Empty.to_wire(false)),
             ..pb::Header::default()
         }),
         body: Some(pb::exchange_request::Body::PreVote(pb::Ballot {

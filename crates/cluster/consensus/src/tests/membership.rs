@@ -78,7 +78,9 @@ async fn a_retired_voter_participates_until_the_membership_changes() {
         twinsite_model::spec::from_toml(include_str!("../../../../../deploy/example/cluster.toml"))
             .unwrap();
     let retired = leader.node();
+    let format = twinsite_model::Format::NEWEST;
     for (request, command) in [
+        ("format", Command::RaiseFormat { format }),
         (
             "spec",
             Command::ApplySpec {
@@ -119,6 +121,7 @@ async fn a_retired_voter_participates_until_the_membership_changes() {
         from: retired.0,
         to: next.node().0,
         disk: 1000 + retired.0,
+        history: Some(crate::LogHistory::Empty.to_wire(false)),
         ..pb::Header::default()
     };
     assert_eq!(

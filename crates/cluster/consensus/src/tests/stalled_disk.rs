@@ -90,6 +90,7 @@ async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
         from: 1,
         to: 2,
         disk: 1,
+        history: Some(crate::LogHistory::Unnamed.to_wire(false)),
         ..pb::Header::default()
     };
     let members = BTreeMap::from([(1, Address("node-1".into())), (2, Address("node-2".into()))]);

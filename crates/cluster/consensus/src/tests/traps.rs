@@ -41,6 +41,7 @@ async fn trap_1_a_restarted_node_waits_for_the_old_lease() {
             from: 2,
             to: 1,
             disk: 2,
+            history: Some(crate::LogHistory::Unnamed.to_wire(false)),
             ..pb::Header::default()
         }),
         body: Some(pb::exchange_request::Body::Vote(pb::Ballot {
@@ -313,6 +314,7 @@ async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
             from: wiped,
             to: rest[0],
             disk: 9_999,
+            history: Some(crate::LogHistory::Empty.to_wire(false)),
             ..pb::Header::default()
         }),
         body: None,
@@ -672,6 +674,7 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
             from: from.node().0,
             to,
             disk: 1000 + from.node().0,
+            history: Some(crate::LogHistory::Empty.to_wire(false)),
             ..pb::Header::default()
         }),
         body: None,
@@ -759,6 +762,7 @@ async fn messages_that_are_not_for_this_node_are_refused() {
         from: gone,
         to: leader.node().0,
         disk: 1000 + gone,
+        history: Some(crate::LogHistory::Empty.to_wire(false)),
         ..pb::Header::default()
     };
     assert_eq!(kept.admit(Some(&good)), Ok(NodeId(gone)));

@@ -554,6 +554,16 @@ impl Cluster {
         self.network
             .observe(&self.core.state, self.now, &mut report);
         (self.adjust_report)(&mut report);
+
+        // A peer is heard until the ping after the answered one has timed out.
+        let longest_age = 2 * twinsite_controller::report::ping_interval(&spec.timing());
+        for peer in &report.peers_heard {
+            let unmeasured = twinsite_controller::report::LinkView {
+                answered_age: Some(longest_age),
+                ..Default::default()
+            };
+            report.links.entry(*peer).or_insert(unmeasured);
+        }
         report
     }
 

@@ -98,6 +98,7 @@ const OLD: Format = Format(Format::PREVIOUS.0 - 1);
 fn with_old_data() -> Cluster {
     let mut cluster = Cluster::unplaced(|_| {});
     cluster.core.state.format = OLD;
+    cluster.proposed.clear();
     cluster.adjust_report = |report| {
         report.format_held_until = Some(WallTime(WALL).plus(Duration::from_hours(168)));
     };

@@ -206,6 +206,15 @@ impl PeerServerFixture {
     }
 
     async fn commit(&self, command: Command) {
+        // A cluster is founded in the newest format.
+        let format = twinsite_model::Format::NEWEST;
+        if self.raft.state().format < format {
+            self.propose(Command::RaiseFormat { format }).await;
+        }
+        self.propose(command).await;
+    }
+
+    async fn propose(&self, command: Command) {
         let by = "test".to_owned();
         let proposal = Proposal {
             by,

@@ -80,10 +80,6 @@ impl RunnerFixture {
     async fn start() -> Self {
         let lead = lead().await;
         lead.commit_spec().await;
-        lead.commit(Command::RaiseFormat {
-            format: Format::NEWEST,
-        })
-        .await;
 
         let ip = lead.ip();
         let me = lead.spec.nodes[0].id;

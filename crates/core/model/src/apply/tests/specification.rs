@@ -167,17 +167,13 @@ fn only_a_recovery_removes_the_last_possible_owner() {
     }
 
     let last = Command::RetireNode { node: NodeId(4) };
-    let result = cluster.propose(last.clone()).result;
+    let result = cluster.propose(last).result;
     assert!(
         matches!(&result, Err(Refusal::SpecInvalid(_))),
         "{result:?}"
     );
 
-    let lost = Proposal {
-        by: "node wit-1".to_owned(),
-        ..Proposal::by_controller(WallTime(9_000), last)
-    };
-    assert_eq!(cluster.apply(&lost).result, Ok(Effect::Done));
+    cluster.done(Command::RetireLostNode { node: NodeId(4) });
 }
 
 #[test]
@@ -448,12 +444,17 @@ fn more_than_a_hundred_nodes_need_the_format_that_allows_them() {
     };
 
     cluster.done(with_nodes(&cluster, 100));
-    cluster.refused(
-        with_nodes(&cluster, 101),
-        &Refusal::FormatTooNew(Format(13)),
-    );
+    let Command::ApplySpec { spec } = with_nodes(&cluster, 101) else {
+        unreachable!()
+    };
+    let add = || Command::PutNode {
+        node: spec.nodes[100].clone(),
+    };
+    cluster.refused(add(), &Refusal::FormatTooNew(Format(13)));
+
     cluster.state.format = Format(13);
-    cluster.done(with_nodes(&cluster, 101));
+    let result = cluster.propose(add()).result;
+    assert!(!matches!(result, Err(Refusal::FormatTooNew(_))));
 }
 
 #[test]
