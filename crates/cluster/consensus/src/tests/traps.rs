@@ -306,22 +306,19 @@ async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
 
     // The cluster rejects its messages, and its vote does not count.
     let inbound = cluster.nodes[&rest[0]].inbound();
-    let refused = inbound.exchange(pb::ExchangeRequest {
-        header: Some(pb::Header {
-            cluster: "test".into(),
-            protocol: 1,
-            generation: 1,
-            from: wiped,
-            to: rest[0],
-            disk: 9_999,
-            history: Some(crate::LogHistory::Empty.to_wire(false)),
-            ..pb::Header::default()
-        }),
-        body: None,
-    });
+    let header = pb::Header {
+        cluster: "test".into(),
+        protocol: 1,
+        generation: 1,
+        from: wiped,
+        to: rest[0],
+        disk: 9_999,
+        history: Some(crate::LogHistory::Empty.to_wire(false)),
+        ..pb::Header::default()
+    };
     assert_eq!(
-        refused.await.unwrap_err(),
-        MessageRejection::OtherDisk(NodeId(wiped))
+        inbound.admit(Some(&header)),
+        Err(MessageRejection::OtherDisk(NodeId(wiped)))
     );
     cluster.net.cut(rest[0], &[rest[1]], true);
     let alone = cluster.nodes[&rest[0]].clone();

@@ -18,16 +18,12 @@ pub(super) fn routing_to_pb(view: RoutingView) -> pb::ReportedRouting {
     }
 }
 
-pub(super) fn routing(message: pb::ReportedRouting, reporter: NodeId) -> RoutingView {
+pub(super) fn routing(message: pb::ReportedRouting) -> RoutingView {
     RoutingView {
         to: message.to.map(NodeId),
         busy: message.busy,
         after: ProviderCallId(message.after),
-        by: if message.by == 0 {
-            reporter
-        } else {
-            NodeId(message.by)
-        },
+        by: NodeId(message.by),
         age: Duration::from_nanos(message.age_ns),
         ttl: Duration::from_secs(message.ttl_s.into()),
         lifetime: Duration::from_nanos(message.lifetime_ns),
@@ -91,14 +87,16 @@ mod tests {
 
     #[test]
     fn routings_and_request_logs_survive_the_wire() {
-        let older_node = pb::ReportedRouting {
-            to: Some(2),
-            after: 7,
-            ..Default::default()
+        let view = RoutingView {
+            to: Some(NodeId(2)),
+            busy: true,
+            after: ProviderCallId(7),
+            by: NodeId(3),
+            age: Duration::from_secs(4),
+            ttl: Duration::from_secs(60),
+            lifetime: Duration::from_secs(10),
         };
-        let view = routing(older_node, NodeId(3)).older_by(Duration::from_secs(4));
-        assert!(view.by == NodeId(3) && view.is_current());
-        assert_eq!(routing(routing_to_pb(view.clone()), NodeId(9)), view);
+        assert_eq!(routing(routing_to_pb(view.clone())), view);
 
         let mut log = RequestLog::default();
         log.record("ovh AK", 5, Duration::from_mins(1), WallTime(1_000));

@@ -402,12 +402,8 @@ pub(super) fn report_ack(message: pb::ReportResponse) -> Result<ReportAck, Malfo
         providers.routes.insert(ip_name(ip)?, NodeId(node));
     }
 
-    // Each view names the node that queried the provider. A view without that field gets the
-    // placeholder id zero.
     for (ip, view) in message.routings {
-        providers
-            .views
-            .insert(ip_name(ip)?, routing(view, NodeId(0)));
+        providers.views.insert(ip_name(ip)?, routing(view));
     }
 
     // A newer leader may send alarms that this version does not know. They are dropped.
@@ -511,7 +507,7 @@ pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, Malformed
         floating_ips: message
             .addresses
             .into_iter()
-            .map(|view| address(view, NodeId(message.node)))
+            .map(address)
             .collect::<Result<_, _>>()?,
         announced: message
             .announced
@@ -563,11 +559,9 @@ fn certificate(message: pb::ReportedCertificate) -> Result<CertificateView, Malf
     })
 }
 
-/// Reverses [`address_to_pb`]. A provider's routing that names no reader counts as read by
-/// `reporter`.
+/// Reverses [`address_to_pb`].
 fn address(
     message: pb::ReportedAddress,
-    reporter: NodeId,
 ) -> Result<(FloatingIpName, FloatingIpView), MalformedMessage> {
     let ended = call_outcome(message.errand_end());
     let outside = match (
@@ -589,7 +583,7 @@ fn address(
     let view = FloatingIpView {
         held: message.held.map(token),
         drained: message.drained.map(token),
-        routing: message.routing.map(|seen| routing(seen, reporter)),
+        routing: message.routing.map(routing),
         call: ended.map(|end| (ProviderCallId(message.errand), end)),
         outside,
         provider: message.provider.map(|why| {

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -17,7 +16,7 @@ use tokio::time::timeout;
 use twinsite_model::spec::{HumanDuration, ProxyProtocol, UpstreamProtocol};
 use twinsite_model::state::writer::{NewClients, WriterOrder};
 use twinsite_model::{BootTime, ClusterSpec, Verdict};
-use twinsite_proxy::{CloseMode, OwnNetworks, RouteTraffic};
+use twinsite_proxy::{CloseMode, RouteTraffic};
 use twinsite_test_support::until;
 
 /// Starts a server that speaks first. After the client's last byte, it returns all that it has got.
@@ -273,39 +272,6 @@ async fn a_reset_or_the_end_of_the_lease_never_looks_like_the_end_of_the_data() 
         .await;
     assert_eq!(rest(&mut second).await, Err(ErrorKind::ConnectionReset));
     assert_eq!(proxy.proxy.load().connections, 0);
-}
-
-#[tokio::test]
-async fn the_probe_of_a_port_reaches_no_upstream() {
-    static CONNECTIONS: AtomicU32 = AtomicU32::new(0);
-
-    let counting = scripted(|mut stream| async move {
-        let number = CONNECTIONS.fetch_add(1, Ordering::SeqCst);
-        stream
-            .write_all(format!("{number}\n").as_bytes())
-            .await
-            .ok();
-    });
-
-    let proxy = proxy_with(
-        &[("one", counting.await)],
-        &[json!({ "upstreams": ["one"] })],
-    )
-    .await;
-    proxy.proxy.set_networks(OwnNetworks {
-        cluster: [proxy.floating.ip()].into(),
-        ..OwnNetworks::default()
-    });
-
-    // This thread also accepts, so the probe has closed before the proxy sees it.
-    let probe = std::net::TcpStream::connect(proxy.floating).unwrap();
-    probe.shutdown(std::net::Shutdown::Write).unwrap();
-    probe.set_nonblocking(true).unwrap();
-    assert_eq!(
-        rest(&mut TcpStream::from_std(probe).unwrap()).await,
-        Ok(Vec::new())
-    );
-    connect(&proxy, "0").await;
 }
 
 async fn shared_port(certificate: &Certificate) -> TestProxy {

@@ -177,7 +177,16 @@ fn a_lost_redis() {
 
 #[test]
 fn an_expired_certificate() {
-    let mut cluster = Cluster::new(|_| {});
+    let mut cluster = Cluster::new(|spec| {
+        spec.floating_ips[0].ports.push(443);
+        spec.floating_ips[0].tls_ports.push(443);
+        spec.certificates
+            .push(twinsite_model::spec::CertificateSpec {
+                name: "meet".parse().unwrap(),
+                chain: "/etc/twinsite/tls/meet.pem".into(),
+                key: "/etc/twinsite/tls/meet.key".into(),
+            });
+    });
     cluster.fault = |report| {
         let why = "certificate `meet` has ended: renew it (it was good until 2027-01-14)";
         if report.node != WITNESS {
