@@ -4775,6 +4775,19 @@ pub struct SetDrainResponse {
     pub revision: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AttestPowerOffRequest {
+    #[prost(message, optional, tag = "1")]
+    pub mutation: ::core::option::Option<Mutation>,
+    /// The names of the nodes. They may have left the cluster in a forced recovery.
+    #[prost(string, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AttestPowerOffResponse {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResetBreakerRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -5168,6 +5181,34 @@ pub mod maintenance_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Confirms that hosts are powered off, so that no successor waits for their long leases. A wrong statement lets two
+        /// hosts answer.
+        pub async fn attest_power_off(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AttestPowerOffRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AttestPowerOffResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MaintenanceService/AttestPowerOff",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("twinsite.v1.MaintenanceService", "AttestPowerOff"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Makes the spare of an address visit every candidate. Follow it in `FloatingIpState.spare`.
         pub async fn rehearse(
             &mut self,
@@ -5441,6 +5482,15 @@ pub mod maintenance_service_server {
             request: tonic::Request<super::ResetBreakerRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ResetBreakerResponse>,
+            tonic::Status,
+        >;
+        /// Confirms that hosts are powered off, so that no successor waits for their long leases. A wrong statement lets two
+        /// hosts answer.
+        async fn attest_power_off(
+            &self,
+            request: tonic::Request<super::AttestPowerOffRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AttestPowerOffResponse>,
             tonic::Status,
         >;
         /// Makes the spare of an address visit every candidate. Follow it in `FloatingIpState.spare`.
@@ -5755,6 +5805,52 @@ pub mod maintenance_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResetBreakerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.MaintenanceService/AttestPowerOff" => {
+                    #[allow(non_camel_case_types)]
+                    struct AttestPowerOffSvc<T: MaintenanceService>(pub Arc<T>);
+                    impl<
+                        T: MaintenanceService,
+                    > tonic::server::UnaryService<super::AttestPowerOffRequest>
+                    for AttestPowerOffSvc<T> {
+                        type Response = super::AttestPowerOffResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AttestPowerOffRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MaintenanceService>::attest_power_off(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AttestPowerOffSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -6,6 +6,7 @@ pub(crate) mod connections;
 pub(crate) mod floating_ip_driver;
 pub(crate) mod floating_ip_supervisor;
 pub(crate) mod lease_task;
+pub(crate) mod long_lease;
 mod owner_watches;
 pub(crate) mod provider_calls;
 pub(crate) mod release_notice;

@@ -151,10 +151,11 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
         let permits = PermitIssuer::new(Arc::clone(&self.report_soon));
         let raft = self.raft.clone();
         let peers = self.peers.clone();
-        let renewals =
-            permits
-                .clone()
-                .run((self.me, self.incarnation), raft, peers, self.stop.clone());
+        let long_leases = self.quorum.long_leases.clone();
+        let me = (self.me, self.incarnation);
+        let renewals = permits
+            .clone()
+            .run(me, raft, peers, long_leases, self.stop.clone());
         (
             permits,
             self.supervisor
@@ -173,7 +174,9 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
         } = self;
         PeerRequestHandler {
             me: *me,
+            incarnation: self.incarnation,
             quorum: self.quorum.clone(),
+            margins: self.margins.clone(),
             peers: peers.clone(),
             controller_task: controller_task.clone(),
             raft: raft.clone(),

@@ -88,7 +88,8 @@ async fn review<M: NodeRuntime, P: PeerRpc>(
     let mut gate = WriterGate::new(M::boot_now());
     loop {
         // The state is read second, so that it is at least as new as the confirmation.
-        gate.confirmed_at = *confirmed_at.lock();
+        let by_keepers = context.quorum.long_leases.confirmed_at();
+        gate.confirmed_at = by_keepers.max(*confirmed_at.lock());
         let state = context.raft.state();
         if !needs_writers(&state) {
             return;

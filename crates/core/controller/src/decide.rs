@@ -6,11 +6,13 @@
 use crate::controller::{Controller, EvaluationScope};
 use crate::duties::application::{self, ApplicationDecision};
 use crate::duties::leadership::TransferDecision;
+use crate::duties::long_leases;
 use crate::duties::memory::DutyMemory;
 use crate::duties::{drills, format, longer_leases, pause, rooms, writers};
 use crate::evidence::leader_term::{FailedTask, Subject};
+use crate::evidence::long_leases::needed_sites;
 use crate::evidence::view::View;
-use crate::evidence::{grade, site_health};
+use crate::evidence::{callers, grade, site_health};
 use crate::feedback::notice::{Alarm, Notice};
 use crate::feedback::{alarms, certificates, problems};
 use crate::input::ControllerEffect;
@@ -52,6 +54,10 @@ impl Controller {
             wake: None,
         };
         let is_affected = !matches!(affected, EvaluationScope::Nothing);
+        let is_uncallable = is_affected
+            && pass
+                .view()
+                .is_some_and(|view| callers::is_leader_uncallable(&view));
         if is_affected && !state.awaits_raise() {
             // This comes first, so that the state has the end of an outage when its move ends.
             pass.measure_outages();
@@ -59,6 +65,8 @@ impl Controller {
 
         match affected {
             EvaluationScope::Nothing => {}
+            // Healthy nodes look dead to such a leader, so it only hands over.
+            _ if is_uncallable => pass.place_leadership(),
             // No other decision knows the rules of an old format.
             _ if state.awaits_raise() => {
                 pass.raise_format();
@@ -83,6 +91,7 @@ impl Controller {
                 pass.propose_verdicts();
                 pass.choose_writers();
                 pass.place_application();
+                pass.manage_long_leases();
             }
             EvaluationScope::Everything => {
                 for ip in spec.floating_ips.with_spares() {
@@ -94,6 +103,7 @@ impl Controller {
                 pass.propose_verdicts();
                 pass.choose_writers();
                 pass.place_application();
+                pass.manage_long_leases();
                 pass.judge_entrances();
                 pass.record_late_arrivals();
                 pass.raise_format();
@@ -328,6 +338,26 @@ impl EvaluationPass<'_> {
         self.controller.duties.application_worse_since = worse_since;
     }
 
+    fn manage_long_leases(&mut self) {
+        let sites = self.view().and_then(|view| needed_sites(&view));
+        if let (Some(sites), Some(leader_term)) = (sites, &mut self.controller.leader_term) {
+            leader_term.placement.record_needed_sites(self.now, sites);
+        }
+
+        let Some(view) = self.view_unless_busy(&Subject::LongLeases) else {
+            return;
+        };
+        // The primary Redis comes to the owner's site before the grant.
+        if view.leader_term.proposals.is_busy(&Subject::Redis) {
+            return;
+        }
+
+        let commands = long_leases::commands(&view);
+        if !commands.is_empty() {
+            self.propose(&Subject::LongLeases, commands);
+        }
+    }
+
     /// Withdraws addresses that are held but no longer wanted.
     fn withdraw_addresses(&mut self) {
         let Some(view) = self.view() else { return };
@@ -420,8 +450,7 @@ impl EvaluationPass<'_> {
     fn propose_verdicts(&mut self) {
         let Some(view) = self.view() else { return };
 
-        // If all receivers are at one site, the observers there decide a tie. A closed address
-        // refuses its clients, and so does not count.
+        // A closed address refuses its clients, so its receiver does not count.
         let open = view
             .spec
             .service_ips()

@@ -5,6 +5,7 @@ pub(crate) mod drills;
 pub(crate) mod entrances;
 pub(crate) mod format;
 pub(crate) mod leadership;
+pub(crate) mod long_leases;
 pub(crate) mod longer_leases;
 pub(crate) mod memory;
 pub(crate) mod outages;

@@ -1,12 +1,14 @@
 //! The inputs of a decision, and the judgements that follow directly from the nodes' reports.
 
 pub(crate) mod application;
+pub(crate) mod callers;
 pub(crate) mod clock;
 pub(crate) mod contact;
 pub(crate) mod grade;
 pub(crate) mod index;
 pub(crate) mod leader_term;
 pub(crate) mod links;
+pub(crate) mod long_leases;
 pub(crate) mod partial_partition;
 pub(crate) mod routes;
 pub(crate) mod service;

@@ -37,6 +37,12 @@ pub enum LeaseClientInput {
         /// Lease duration, counted from the time the renewal was sent.
         lease: Duration,
     },
+    /// The keepers of a long lease have stood in for the quorum.
+    Confirmed {
+        token: Token,
+        /// Time before they were asked. A lease counts from it.
+        at: BootTime,
+    },
     /// The leader refused a renewal.
     Refused {
         /// The renewal's token.
@@ -215,6 +221,9 @@ impl LeaseClient {
             LeaseClientInput::State { owner } => self.follow_owner(owner.as_ref(), &mut actions),
             LeaseClientInput::Granted { token, seq, lease } => {
                 self.granted(now, token, seq, lease, &mut actions);
+            }
+            LeaseClientInput::Confirmed { token, at } => {
+                self.confirmed(now, token, at, &mut actions);
             }
             LeaseClientInput::Refused { token, seq, why } => {
                 self.refused(token, seq, why, &mut actions);
@@ -409,6 +418,29 @@ impl LeaseClient {
         }
     }
 
+    /// Extends the lease without a grant.
+    fn confirmed(
+        &mut self,
+        now: BootTime,
+        token: Token,
+        at: BootTime,
+        actions: &mut Vec<LeaseClientAction>,
+    ) {
+        let present_end = match self.phase {
+            Phase::Acquiring { token: own, .. } if own == token => now,
+            Phase::Holding { token: own, until } if own == token => until,
+            _ => return,
+        };
+
+        let until = at + self.timing.lease;
+        if until > present_end {
+            // The next grant may come much later, and then says nothing about the margins.
+            self.renewal_due_at = None;
+            self.phase = Phase::Holding { token, until };
+            actions.push(LeaseClientAction::Hold { token, until });
+        }
+    }
+
     fn refused(
         &mut self,
         refused: Token,
@@ -416,10 +448,9 @@ impl LeaseClient {
         why: RenewalRefusal,
         actions: &mut Vec<LeaseClientAction>,
     ) {
-        if self.sent.remove(&seq).is_none() || self.token() != Some(refused) {
-            return;
-        }
-        if why.is_final() {
+        // After any other refusal, another node may still grant the same renewal.
+        let is_current = self.sent.contains_key(&seq) && self.token() == Some(refused);
+        if is_current && why.is_final() {
             self.give_up_gracefully(actions);
         }
     }

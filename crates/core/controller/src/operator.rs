@@ -35,6 +35,8 @@ pub enum OperatorAction {
         /// The reason for the abort.
         detail: String,
     },
+    /// Confirm that these hosts are powered off, so that no successor waits for their long leases.
+    AttestPowerOff(Vec<twinsite_model::NodeName>),
     /// Make the spare of this address, or this spare, visit every candidate.
     Rehearse(FloatingIpName),
     /// Stop automatic moves for a while.
@@ -190,6 +192,11 @@ pub enum OperatorRefusal {
     /// A node that was attested to be powered off is still reporting.
     #[error("node {0} is still reporting, so it is not switched off")]
     AttestedNodeHeard(NodeId),
+    /// An attestation would end no long lease.
+    #[error(
+        "no successor waits for just these nodes; `twinsite status` shows the command if one waits"
+    )]
+    NoLongLease,
     /// No drill runs.
     #[error("no drill runs")]
     NoDrill,
@@ -302,6 +309,7 @@ impl OperatorRefusal {
             | Self::AlreadyOwner(_)
             | Self::NotRecovered
             | Self::AttestedNodeHeard(_)
+            | Self::NoLongLease
             | Self::NoDrill
             | Self::LastVoter(_)
             | Self::Refused(_) => false,

@@ -7,6 +7,7 @@
 //! The controller proposes nothing of its own on a subject that has a pending proposal.
 
 use crate::controller::Controller;
+use crate::duties::long_leases;
 use crate::duties::{drills, records};
 use crate::evidence::leader_term::{LeaderTerm, PendingProposal, Subject};
 use crate::evidence::view::View;
@@ -277,6 +278,7 @@ impl Controller {
                 };
                 propose(pending, command)
             }
+            OperatorAction::AttestPowerOff(names) => plain(long_leases::attestation(&view, names)?),
             OperatorAction::Rehearse(ip) => plain(spare::request(&view, ip)?),
             OperatorAction::Abort { ip, detail } => {
                 let entry = state.floating_ips.get(ip);

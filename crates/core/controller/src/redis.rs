@@ -27,6 +27,7 @@ mod servers;
 pub(crate) use forecast::obstacle_after_loss_of;
 
 use crate::evidence::contact::Contact;
+use crate::evidence::long_leases;
 use crate::evidence::view::View;
 use crate::feedback::notice::Alarm;
 use crate::moves::next::NextAction;
@@ -148,7 +149,7 @@ fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
 
 /// Returns the current Redis alarms.
 pub(crate) fn alarms(view: &View<'_>) -> Vec<Alarm> {
-    if is_managed(view) {
+    if is_managed(view) && !is_hidden(view) {
         alarm(view)
             .into_iter()
             .chain(impairment::alarms(view))
@@ -156,6 +157,11 @@ pub(crate) fn alarms(view: &View<'_>) -> Vec<Alarm> {
     } else {
         Vec::new()
     }
+}
+
+/// Whether the primary may serve the clients of a silent owner. The long lease is the problem then.
+fn is_hidden(view: &View<'_>) -> bool {
+    view.state.redis.usable().is_some() && long_leases::may_hide_redis(view)
 }
 
 /// Whether the primary's node or the owner's host shows that the primary still runs.
@@ -179,7 +185,7 @@ pub(crate) fn logins_are_unavailable(view: &View<'_>) -> bool {
 
 /// Returns the alarm about a missing primary or replica, if any.
 pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
-    if !is_managed(view) {
+    if !is_managed(view) || is_hidden(view) {
         return None;
     }
 
@@ -244,6 +250,10 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         if let Contact::Awaited { until } = view.contact(primary.node) {
             return NextAction::wait(Some(until), "everybody to be heard");
         }
+        if long_leases::may_hide_redis(view) {
+            return NextAction::wait(None, "the long lease of a silent owner to end");
+        }
+
         // A switch needs automation to be on, a successor, and no silent server that may have the
         // only good copy. Until then the endpoints keep their permits, because the primary may
         // still run without its node.
@@ -263,10 +273,10 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
 
     // A paired primary accepts writes only while a replica is in sync. So the mode must become solo
     // when the last replica is lost.
-    let mode = if replicas > 0 {
-        RedisMode::Paired
-    } else {
-        RedisMode::Solo
+    let mode = match replicas {
+        0 => RedisMode::Solo,
+        _ if view.state.long_leases.is_empty() => RedisMode::Paired,
+        _ => RedisMode::Followed,
     };
     if mode != primary.mode {
         return NextAction::propose([Command::Redis(RedisCommand::SetMode {
@@ -311,6 +321,11 @@ fn switch_from_running(
     }
     if is_automatic && let Some((to, why)) = impairment::takeover(view, primary, seen) {
         return begin_as(RedisSwitchKind::Takeover, primary, Some(to), why);
+    }
+
+    if let Some(to) = replica_for_long_lease(view, primary) {
+        let why = "its site must be able to serve without a quorum".to_owned();
+        return begin(primary, Some(to), why);
     }
 
     match replica_at_new_owner_site(view, primary) {
@@ -378,6 +393,20 @@ fn replica_at_new_owner_site(view: &View<'_>, primary: &RedisPrimary) -> Option<
     successors(view).find(|node| is_at_owner(view, *node))
 }
 
+/// Returns a replica at the site of an owner whose long lease is due. A pause does not prevent this
+/// switch, which loses nothing. A primary that was appointed later stays, so a failed switch is not
+/// repeated.
+fn replica_for_long_lease(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
+    let ip = view.spec.service_ips().next()?;
+    let due_at = long_leases::due_at(view, view.owner(&ip.name)?.node)?;
+    let is_due = view.now >= due_at && primary.since <= view.wall_at(due_at);
+    if !is_due || view.spec.policy.observe_only || is_at_owner(view, primary.node) {
+        return None;
+    }
+
+    successors(view).find(|node| is_at_owner(view, *node))
+}
+
 /// Returns the nodes that can take over as primary without loss: their server is a fit, linked
 /// replica, and they are not stopping.
 fn successors<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {
@@ -409,8 +438,11 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     let wait = view.timing.outlast(primary.permit);
 
     // Every permit stems from a request made before the primary was revoked. This leader saw the
-    // revocation by `redis_changed_at`.
-    let ended = view.leader_term.timeline.redis_changed_at() + wait;
+    // revocation by `redis_changed_at`. Under a long lease, an owner needs no request.
+    let revoked_at = view.leader_term.timeline.redis_changed_at();
+    let last_permit = long_leases::last_permit(view);
+    let last_permit = DisabledRule::RedisIgnoresLongLease.hook(last_permit, None);
+    let ended = last_permit.map_or(revoked_at, |at| at.max(revoked_at)) + wait;
     let permits_may_hold = view.now < ended;
     let permits_may_hold = DisabledRule::RedisNotWaitedFor.hook(permits_may_hold, false);
     if permits_may_hold {
@@ -426,7 +458,8 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
 
         // A removed node no longer reports, so it cannot confirm its stop.
         let last_removal = view.leader_term.timeline.last_removal;
-        if last_removal.is_some_and(|at| view.now < at + wait) {
+        let may_be_in_use = |at: BootTime| view.now < at + wait || last_permit > Some(at);
+        if last_removal.is_some_and(may_be_in_use) {
             return NextAction::wait(
                 Some(ended),
                 "the permit of a removed node's endpoint to end",
@@ -478,7 +511,7 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
     // host is alive. A restarted primary is also better than an unfit successor.
     let may_return = view.contact(last.node).is_heard() && view.now < deadline;
     let is_worse = |node, next| {
-        node != last.node && (last.mode == RedisMode::Solo || !is_fit(view, node, next))
+        node != last.node && (last.mode != RedisMode::Paired || !is_fit(view, node, next))
     };
     match best(view, Some(last)) {
         Some((node, next)) if may_return && is_worse(node, next) => NextAction::wait(
@@ -533,8 +566,8 @@ fn has_handed_over(view: &View<'_>, last: &RedisPrimary) -> bool {
         .is_some_and(|(at, server)| {
             // The server was also a replica before it became primary. In paired mode it has since
             // been seen as primary.
-            let has_led = last.mode == RedisMode::Paired
-                || at >= view.leader_term.timeline.redis_changed_at();
+            let has_led =
+                last.mode != RedisMode::Solo || at >= view.leader_term.timeline.redis_changed_at();
             has_led && matches!(server.part, RedisRole::Replica { .. })
         })
 }

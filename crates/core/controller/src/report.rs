@@ -134,6 +134,8 @@ pub struct LinkView {
     pub is_unsteady: bool,
     /// Whether only small packets pass.
     pub loses_large_packets: bool,
+    /// Whether the pings to the voter time out, while those from it arrive.
+    pub is_closed: bool,
 }
 
 /// A time in which a node knew of no quorum and served no address. It includes a time in which the

@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69, 73, 74, 75"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69, 73, 74, 75, 76, 77"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -182,6 +182,12 @@ pub mod log_proposal {
         /// Since format 20. Sends all HTTP clients to the upstreams of another site.
         #[prost(message, tag = "75")]
         MoveApplication(super::MoveApplication),
+        /// Since format 20. Grants or ends the long lease of a floating IP.
+        #[prost(message, tag = "76")]
+        ChangeLongLease(super::ChangeLongLease),
+        /// Since format 20. Ends the long leases of hosts that are powered off.
+        #[prost(message, tag = "77")]
+        AttestPowerOff(super::AttestPowerOff),
     }
 }
 /// Marks the results of a spare address as outdated.
@@ -297,6 +303,72 @@ pub struct ForgetLongerLeases {
     /// The revision at which the specification last changed. The command has no effect at another.
     #[prost(uint64, tag = "1")]
     pub spec_changed: u64,
+}
+/// Grants or ends the long lease of a floating IP.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeLongLease {
+    /// The floating IP.
+    #[prost(string, tag = "1")]
+    pub ip: ::prost::alloc::string::String,
+    /// The change.
+    #[prost(oneof = "change_long_lease::Change", tags = "2, 3, 4, 5")]
+    pub change: ::core::option::Option<change_long_lease::Change>,
+}
+/// Nested message and enum types in `ChangeLongLease`.
+pub mod change_long_lease {
+    /// The change.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        /// Grants the lease, or reduces its keepers.
+        #[prost(message, tag = "2")]
+        Grant(super::GrantLongLease),
+        /// Stops the renewals, or records how much of the wait is left.
+        #[prost(message, tag = "3")]
+        CountDown(super::CountDownLongLease),
+        /// Removes the lease with this id.
+        #[prost(uint64, tag = "4")]
+        Forget(u64),
+        /// Records a lease whose grant the survivor of a forced recovery may have missed.
+        #[prost(message, tag = "5")]
+        Assume(super::AssumeLongLease),
+    }
+}
+/// Grants a long lease.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GrantLongLease {
+    /// The owner's token.
+    #[prost(message, optional, tag = "1")]
+    pub token: ::core::option::Option<LogToken>,
+    /// The voters that must confirm the lease.
+    #[prost(uint64, repeated, tag = "2")]
+    pub keepers: ::prost::alloc::vec::Vec<u64>,
+}
+/// Stops the renewals of a long lease.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountDownLongLease {
+    /// The lease's id.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The rest of the wait, in nanoseconds.
+    #[prost(uint64, tag = "2")]
+    pub left_ns: u64,
+}
+/// Records a long lease that a lost node may have.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AssumeLongLease {
+    /// The lost nodes that may own the floating IP.
+    #[prost(uint64, repeated, tag = "1")]
+    pub holders: ::prost::alloc::vec::Vec<u64>,
+    /// The wait, in nanoseconds.
+    #[prost(uint64, tag = "2")]
+    pub left_ns: u64,
+}
+/// Records an operator's word that hosts are powered off.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AttestPowerOff {
+    /// Their nodes.
+    #[prost(uint64, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
 }
 /// Sends all HTTP clients to the upstreams of another site.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1021,6 +1093,34 @@ pub struct Snapshot {
     /// Since format 20. The last changes of that site, the newest last.
     #[prost(message, repeated, tag = "45")]
     pub application_moves: ::prost::alloc::vec::Vec<SnapshotApplicationMove>,
+    /// Since format 20. The long leases, in the order of their floating IPs' names.
+    #[prost(message, repeated, tag = "46")]
+    pub long_leases: ::prost::alloc::vec::Vec<SnapshotLongLease>,
+}
+/// The right of an owner to serve without a quorum.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotLongLease {
+    /// The floating IP.
+    #[prost(string, tag = "1")]
+    pub ip: ::prost::alloc::string::String,
+    /// The revision of the grant.
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+    /// The owner, or the lost nodes that may be it.
+    #[prost(uint64, repeated, tag = "3")]
+    pub holders: ::prost::alloc::vec::Vec<u64>,
+    /// The owner's token; absent after a forced recovery.
+    #[prost(message, optional, tag = "4")]
+    pub token: ::core::option::Option<LogToken>,
+    /// The voters that must confirm the lease.
+    #[prost(uint64, repeated, tag = "5")]
+    pub keepers: ::prost::alloc::vec::Vec<u64>,
+    /// The revision at which the renewals stopped; absent while they go on.
+    #[prost(uint64, optional, tag = "6")]
+    pub ending_since: ::core::option::Option<u64>,
+    /// The rest of the wait from then on, in nanoseconds.
+    #[prost(uint64, tag = "7")]
+    pub left_ns: u64,
 }
 /// A change of the site whose upstreams get all HTTP clients.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1683,6 +1783,8 @@ pub enum LogRedisMode {
     Paired = 1,
     /// Writes do not require a replica.
     Solo = 2,
+    /// Since format 20. There is a replica, but writes do not require it.
+    Followed = 3,
 }
 impl LogRedisMode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1694,6 +1796,7 @@ impl LogRedisMode {
             Self::Unspecified => "LOG_REDIS_MODE_UNSPECIFIED",
             Self::Paired => "LOG_REDIS_MODE_PAIRED",
             Self::Solo => "LOG_REDIS_MODE_SOLO",
+            Self::Followed => "LOG_REDIS_MODE_FOLLOWED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1702,6 +1805,7 @@ impl LogRedisMode {
             "LOG_REDIS_MODE_UNSPECIFIED" => Some(Self::Unspecified),
             "LOG_REDIS_MODE_PAIRED" => Some(Self::Paired),
             "LOG_REDIS_MODE_SOLO" => Some(Self::Solo),
+            "LOG_REDIS_MODE_FOLLOWED" => Some(Self::Followed),
             _ => None,
         }
     }

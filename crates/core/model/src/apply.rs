@@ -9,6 +9,7 @@ mod drills;
 mod entrances;
 mod formats;
 mod history;
+mod long_leases;
 mod members;
 mod move_results;
 pub(crate) mod old_rules;
@@ -175,6 +176,10 @@ impl State {
             Command::ForgetLongerLeases { spec_changed } => {
                 Ok(self.forget_longer_leases(*spec_changed))
             }
+            Command::ChangeLongLease { ip, change } => {
+                Ok(self.change_long_lease(revision, ip, change))
+            }
+            Command::AttestPowerOff { nodes } => Ok(self.attest_power_off(nodes)),
             Command::RecordOutages { outages } => Ok(self.record_outages(outages)),
             Command::CloseEntrance {
                 ip,

@@ -695,6 +695,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
                 .collect(),
             retired_nodes,
             former_public_addresses: Vec::new(),
+            long_leases: std::collections::BTreeMap::new(),
             unstarted: std::collections::BTreeSet::new(),
             application_site: None,
             application_moves: [].into(),

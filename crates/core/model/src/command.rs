@@ -13,6 +13,7 @@ use crate::redis::RedisCommand;
 use crate::request::{Precondition, RequestId};
 use crate::spec::{ClusterSpec, NodeSpec};
 use crate::state::Verdict;
+use crate::state::long_lease::LongLeaseChange;
 use crate::state::outage::Outage;
 use crate::state::provider_call::ProviderCallOutcome;
 use crate::state::ticket_keys::TicketSecret;
@@ -389,6 +390,13 @@ pub enum Command {
         /// The reason, in one line.
         why: String,
     },
+    /// Grants or ends the long lease of an address.
+    ChangeLongLease {
+        ip: FloatingIpName,
+        change: LongLeaseChange,
+    },
+    /// Records an operator's word that these hosts are powered off, which ends their long leases.
+    AttestPowerOff { nodes: BTreeSet<NodeId> },
 }
 
 /// A verdict to record.
@@ -417,7 +425,9 @@ impl Command {
             // A member with an older program must stop at this entry. If it went on, it might
             // reject the command, and its state would diverge.
             Self::RaiseFormat { format } => *format,
-            Self::MoveApplication { .. } => Format::NEWEST,
+            Self::MoveApplication { .. }
+            | Self::ChangeLongLease { .. }
+            | Self::AttestPowerOff { .. } => Format::NEWEST,
             Self::ApplySpec { spec } | Self::TrySpec { spec, .. } if spec.needs_newest_format() => {
                 Format::NEWEST
             }

@@ -164,6 +164,8 @@ pub enum DisabledRule {
     WriterRivalIgnored,
     /// Consensus: a leader without a quorum keeps sending heartbeats.
     LeaderWithoutQuorumSpeaks,
+    /// Controller: a leader that no majority can call keeps the leadership, and decides.
+    UncallableLeaderStays,
     /// Controller: the failover of an address waits while its spare moves.
     FailoverWaitsForRehearsal,
     /// Controller: an owner that only the leader does not reach is replaced.
@@ -178,11 +180,31 @@ pub enum DisabledRule {
     CachesIgnored,
     /// Names: an isolated owner keeps its clients after the others have replaced it.
     ReplacedOwnerKeepsClients,
+    /// Proxy: routes by the agreed verdicts, whatever its own probes say.
+    VerdictsOverruleOwner,
+    /// Long lease: is never granted.
+    NoLongLease,
+    /// Long lease: a silent owner is replaced after the short lease.
+    LongLeaseNotWaitedFor,
+    /// Long lease: the owner keeps renewing its short lease after the time is up.
+    LongLeaseWithoutEnd,
+    /// Long lease: the owner does not ask the other keepers.
+    KeepersNotAsked,
+    /// Long lease: an owner keeps using it after it has learnt of the end.
+    EndingLongLeaseRenewed,
+    /// Long lease: the short lease that the owner has last given itself is not waited for.
+    LastRenewalNotWaitedFor,
+    /// Long lease: the primary Redis is fenced while a silent owner may still issue permits.
+    RedisIgnoresLongLease,
+    /// Long lease: a forced recovery assumes that no lost node has one.
+    RecoveryIgnoresLongLease,
+    /// Long lease: a leader does not record how long it has waited.
+    ElectionRestartsLongLease,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 83] = [
+    pub const ALL: [Self; 94] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -259,6 +281,7 @@ impl DisabledRule {
         Self::WriterNotWaitedFor,
         Self::WriterRivalIgnored,
         Self::LeaderWithoutQuorumSpeaks,
+        Self::UncallableLeaderStays,
         Self::FailoverWaitsForRehearsal,
         Self::OwnerBehindBridgeReplaced,
         Self::NameMovesAtOnce,
@@ -266,6 +289,16 @@ impl DisabledRule {
         Self::ForeignRecordReplaced,
         Self::CachesIgnored,
         Self::ReplacedOwnerKeepsClients,
+        Self::VerdictsOverruleOwner,
+        Self::NoLongLease,
+        Self::LongLeaseNotWaitedFor,
+        Self::LongLeaseWithoutEnd,
+        Self::KeepersNotAsked,
+        Self::EndingLongLeaseRenewed,
+        Self::LastRenewalNotWaitedFor,
+        Self::RedisIgnoresLongLease,
+        Self::RecoveryIgnoresLongLease,
+        Self::ElectionRestartsLongLease,
     ];
 
     /// Number of lease rules at the start of [`Self::ALL`]. The tests of the controller cover them.

@@ -15,6 +15,7 @@ mod command;
 mod drill;
 mod error;
 mod fields;
+mod long_lease;
 mod operation;
 mod provider_call;
 mod records;

@@ -318,7 +318,7 @@ pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<
         } => {
             let loss = loss.map_or_else(String::new, |loss| format!("; it may lack {loss}"));
             let replica = match mode {
-                RedisMode::Paired => "with a replica",
+                RedisMode::Paired | RedisMode::Followed => "with a replica",
                 RedisMode::Solo => "without a replica",
             };
             format!(
@@ -332,6 +332,9 @@ pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<
         Event::RedisModeSet {
             mode: RedisMode::Solo,
         } => "Redis accepts writes without a replica".to_owned(),
+        Event::RedisModeSet {
+            mode: RedisMode::Followed,
+        } => "Redis has a replica, and accepts writes without it during the long lease".to_owned(),
         _ => return None,
     })
 }

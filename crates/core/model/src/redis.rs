@@ -25,13 +25,16 @@ pub enum RedisMode {
     Paired,
     /// The primary accepts writes alone, because the cluster agreed that no replica is available.
     Solo,
+    /// The primary has a replica, but also accepts writes without it. Under a long lease, no quorum
+    /// may be left to agree that the replica is lost.
+    Followed,
 }
 
 impl RedisMode {
     /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Paired => "paired",
+            Self::Paired | Self::Followed => "paired",
             Self::Solo => "solo",
         }
     }

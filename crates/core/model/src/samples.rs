@@ -7,6 +7,7 @@
 mod acme;
 mod first_start;
 pub(crate) mod kinds;
+pub(crate) mod long_leases;
 mod move_results;
 mod one_site;
 mod requests;
@@ -737,6 +738,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         .chain(commands_of_format_20())
         .chain([command_with_meeting_server()])
         .chain(kinds::commands())
+        .chain(long_leases::commands())
         .map(proposal)
         .chain([("resume-if-unchanged", conditional_proposal())])
         .collect()

@@ -4,8 +4,10 @@ pub mod application_site;
 pub mod closure;
 pub mod failover_stats;
 pub mod failures;
+pub mod long_lease;
 pub mod move_result;
 pub mod outage;
+pub mod own_probes;
 pub(crate) mod owner;
 pub mod provider_call;
 pub(crate) mod request_log;
@@ -36,6 +38,7 @@ use crate::timing::LeaseBound;
 use application_site::ApplicationMove;
 use closure::Closure;
 use failures::{FailedOwners, LostIncarnation, SUCCESS_AFTER};
+use long_lease::LongLease;
 use move_result::MoveResult;
 use owner::Owner;
 use provider_call::ProviderCall;
@@ -105,6 +108,8 @@ pub struct State {
     /// value shrinks only by [`Command::ForgetLongerLeases`](crate::Command::ForgetLongerLeases).
     /// Read it through [`State::lease_bound`].
     pub longest_lease: LeaseBound,
+    /// The addresses whose owners may serve without a quorum.
+    pub long_leases: BTreeMap<FloatingIpName, LongLease>,
     /// Each node's current incarnation.
     pub nodes: BTreeMap<NodeId, NodeIncarnation>,
     /// Ids of removed nodes, which must never be reused.
@@ -350,6 +355,7 @@ impl Default for State {
             pending_spec: None,
             spec_settled: Revision(0),
             longest_lease: LeaseBound::default(),
+            long_leases: BTreeMap::new(),
             nodes: BTreeMap::new(),
             retired_nodes: BTreeSet::new(),
             retired_names: BTreeMap::new(),

@@ -125,6 +125,9 @@ pub struct ReportedLink {
     /// Whether only small packets pass.
     #[prost(bool, tag = "4")]
     pub loses_large_packets: bool,
+    /// Whether the pings to the voter time out, while those from it arrive.
+    #[prost(bool, tag = "5")]
+    pub closed: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedRoundTrip {
@@ -911,6 +914,9 @@ pub struct PingResponse {
     /// The caller's incarnation in the responding node's state, if the state has one.
     #[prost(uint64, optional, tag = "5")]
     pub caller_incarnation: ::core::option::Option<u64>,
+    /// The ids of the long leases that the responding node confirms as a keeper.
+    #[prost(uint64, repeated, tag = "6")]
+    pub long_leases: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProposeCommandRequest {

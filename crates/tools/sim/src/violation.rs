@@ -54,6 +54,9 @@ pub enum Rule {
     /// An owner in a sound majority keeps its clients, except for one disconnection on a shared
     /// network.
     NoHarm,
+    /// An owner that is sound itself gives its clients pages, logins and new rooms, unless it has
+    /// neither a majority nor a long lease.
+    SoundOwnerServes,
     /// The headline is not good while clients fail, and the cluster names a lasting fault.
     HeadlineIsTrue,
     /// A failover that the leader has promised for some seconds happens in the stated time.

@@ -267,6 +267,16 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
+    /// Confirms that these hosts are powered off, which ends their long leases.
+    pub async fn attest_power_off(&self, nodes: &[String]) -> Result<Revision, ApiError> {
+        let request = v1::AttestPowerOffRequest {
+            mutation: Some(new_mutation()),
+            nodes: nodes.to_vec(),
+        };
+        let answer = call!(self, MaintenanceServiceClient, attest_power_off, request);
+        Ok(Revision(answer.await?.revision))
+    }
+
     /// Closes the breaker.
     pub async fn reset_breaker(&self) -> Result<Revision, ApiError> {
         let request = v1::ResetBreakerRequest {

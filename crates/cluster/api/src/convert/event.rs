@@ -317,7 +317,7 @@ pub fn redis_loss(loss: &v1::RedisLoss) -> RedisLoss {
 
 fn redis_mode_to_pb(mode: RedisMode) -> v1::RedisMode {
     match mode {
-        RedisMode::Paired => v1::RedisMode::Paired,
+        RedisMode::Paired | RedisMode::Followed => v1::RedisMode::Paired,
         RedisMode::Solo => v1::RedisMode::Solo,
     }
 }

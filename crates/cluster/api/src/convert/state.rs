@@ -127,7 +127,7 @@ fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {
                 .unwrap_or_default(),
             token: Some(token_to_pb(primary.token)),
             since_ms: primary.since.0,
-            paired: primary.mode == RedisMode::Paired,
+            paired: primary.mode != RedisMode::Solo,
         });
 
     let moves = state.redis.moves.iter().map(|change| v1::RedisMove {

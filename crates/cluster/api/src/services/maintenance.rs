@@ -19,6 +19,7 @@ use twinsite_model::{ClusterSpec, Command, Format, NodeId, Proposal, Revision, R
 
 change_requests!(
     ApplySpecRequest,
+    AttestPowerOffRequest,
     ConfirmTrialRequest,
     FinishUpgradeRequest,
     PauseRequest,
@@ -93,6 +94,19 @@ impl MaintenanceService for Service {
         };
         let revision = self.0.backend.change(&caller, given, action).await?;
         Ok(Response::new(v1::SetDrainResponse {
+            revision: revision.0,
+        }))
+    }
+
+    async fn attest_power_off(
+        &self,
+        request: Request<v1::AttestPowerOffRequest>,
+    ) -> Result<Response<v1::AttestPowerOffResponse>, Status> {
+        let (caller, given, request) = self.0.change(request, Role::Admin)?;
+        let names = request.nodes.iter().map(|name| parsed("nodes", name));
+        let action = OperatorAction::AttestPowerOff(names.collect::<Result<_, _>>()?);
+        let revision = self.0.backend.change(&caller, given, action).await?;
+        Ok(Response::new(v1::AttestPowerOffResponse {
             revision: revision.0,
         }))
     }

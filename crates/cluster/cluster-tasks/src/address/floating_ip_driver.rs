@@ -411,8 +411,13 @@ impl Worker {
         }
 
         let notifies_first = DisabledRule::HoldBeforeGuardian.hook(true, false);
-        if notifies_first {
-            self.notify_guardian(token, until)?;
+        if notifies_first && let Err(error) = self.notify_guardian(token, until) {
+            // The provider fences a routed address, so its holder outlasts a restart of the guardian.
+            // The node exits if the guardian stays away.
+            let is_routed = self.deps.provider.fencing() == Fencing::RoutedToOne;
+            if !is_routed || *self.held.lock() != Some(token) {
+                return Err(error.into());
+            }
         }
 
         let held = self.deps.provider.hold(token, until).await;

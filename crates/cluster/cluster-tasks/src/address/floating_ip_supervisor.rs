@@ -3,6 +3,7 @@
 
 use super::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle, ServedPorts};
 use super::lease_task::{AssignedDriver, FloatingIpDriver, LeaseIdentity, LeaseTask};
+use super::long_lease::LongLeaseHolder;
 use super::owner_watches::OwnerWatches;
 use super::renewal_batch::RenewalBatch;
 use crate::context::NodeContext;
@@ -232,6 +233,10 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
 
         let new_driver: AssignedDriver = Some(Arc::clone(&ip_driver) as Arc<dyn FloatingIpDriver>);
 
+        if self.tasks.is_empty() {
+            self.start_long_lease_holder(node_context);
+        }
+
         // One task follows the owners in the replicated state for all lease tasks.
         let owners = self.owners.get_or_insert_with(|| {
             let owners = OwnerWatches::default();
@@ -263,7 +268,8 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 spec.timing(),
                 node_context.margins.clone(),
             )
-            .with_batch(self.renewal_batch.clone());
+            .with_batch(self.renewal_batch.clone())
+            .with_long_leases(node_context.quorum.long_leases.clone());
 
             let stop = CancellationToken::new();
             let span = tracing::debug_span!("lease", ip = %ip.name);
@@ -294,6 +300,23 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             ports: served_ports(ip),
             ip_driver,
         });
+    }
+
+    fn start_long_lease_holder<P: PeerRpc>(&self, node_context: &NodeContext<M, P>) {
+        let holder = LongLeaseHolder {
+            me: node_context.me,
+            incarnation: node_context.incarnation,
+            raft: node_context.raft.clone(),
+            peers: node_context.peers.clone(),
+            watch: node_context.quorum.long_leases.clone(),
+            renewed_at: parking_lot::Mutex::default(),
+        };
+        let run = node_context
+            .supervisor
+            .transient("the long leases", holder.run());
+        drop(M::spawn_urgent(
+            self.orphaned.clone().run_until_cancelled_owned(run),
+        ));
     }
 
     /// Releases every floating IP gracefully.

@@ -2,6 +2,7 @@
 //! lease is valid, and releases it on expiry. The pure [`LeaseClient`] makes the decisions; this
 //! module executes them.
 
+use super::long_lease::LongLeaseWatch;
 use super::owner_watches::OwnerWatch;
 use super::renewal_batch::RenewalBatch;
 use crate::leader::controller_task::ControllerHandle;
@@ -70,6 +71,7 @@ pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     peers: P,
     renewal_batch: RenewalBatch,
     assigned_driver: watch::Receiver<AssignedDriver>,
+    long_leases: LongLeaseWatch,
     /// The current driver. It is replaced by `assigned_driver` once the old driver has released
     /// everything.
     ip_driver: AssignedDriver,
@@ -98,6 +100,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             controller_task,
             peers,
             renewal_batch: RenewalBatch::default(),
+            long_leases: LongLeaseWatch::default(),
             assigned_driver,
             ip_driver: None,
             failed: None,
@@ -110,6 +113,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     /// Lets this task's renewals join those of the node's other addresses.
     pub(super) fn with_batch(mut self, renewal_batch: RenewalBatch) -> Self {
         self.renewal_batch = renewal_batch;
+        self
+    }
+
+    /// Lets the confirmations of a long lease extend the short one.
+    pub(super) fn with_long_leases(mut self, long_leases: LongLeaseWatch) -> Self {
+        self.long_leases = long_leases;
         self
     }
 
@@ -208,6 +217,10 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 pending_stop = Some(number);
             }
 
+            // The ticks of the renewals also repeat this check.
+            let started = self.follow_long_lease(&mut client, &results);
+            pending_stop = started.or(pending_stop);
+
             if is_replacing_driver || self.ip_driver.is_none() {
                 // Without a usable driver, any token assigned meanwhile must be given up.
                 // `Release` gives up nothing if the client has no token, or has already ended it.
@@ -230,6 +243,20 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 return;
             }
         }
+    }
+
+    /// Passes the newest confirmation of a long lease to the client, as [`Self::step`] does.
+    fn follow_long_lease(
+        &self,
+        client: &mut LeaseClient,
+        results: &mpsc::Sender<LeaseClientInput>,
+    ) -> Option<u64> {
+        let confirmation = self.long_leases.of(&self.identity.ip)?;
+        let input = LeaseClientInput::Confirmed {
+            token: confirmation.token,
+            at: confirmation.at,
+        };
+        self.step(client, input, results)
     }
 
     fn switch_driver(&mut self) {
@@ -289,6 +316,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         for output in client.step(M::boot_now(), input) {
             match output {
                 LeaseClientAction::SendRenew(renewal) => {
+                    let soon = M::boot_now() + self.timing.lease * 2 / 3;
+                    let is_overdue = renewal.holding && client.holding(soon).is_none();
+                    if is_overdue {
+                        self.search_leader(&renewal, results);
+                    }
+
                     let batch = client.is_aligned().then(|| self.renewal_batch.clone());
                     self.renew(renewal, batch, results.clone());
                 }
@@ -300,6 +333,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 }
                 LeaseClientAction::Stop { token, number, why } => {
                     stop = Some(number);
+                    if why == LeaseStopReason::Planned {
+                        self.long_leases.give_up(&self.identity.ip, token);
+                    }
                     tracing::info!(ip = %self.identity.ip, %token, ?why, "releasing a floating IP");
 
                     // Without a driver the address was not held, and earlier drivers have verified
@@ -389,6 +425,29 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             };
             drop(results.send(input).await);
         }));
+    }
+
+    /// Sends a renewal to the other voters too, and passes a grant to `results`. While this node's
+    /// disk is slow, it learns of a new leader only after its lease has ended.
+    fn search_leader(&self, renewal: &Renewal, results: &mpsc::Sender<LeaseClientInput>) {
+        let is_asked =
+            |voter: &NodeId| *voter == self.identity.node || Some(*voter) == self.leader();
+        let voters: Vec<_> = self.raft.status().borrow().voters().collect();
+
+        for voter in voters.into_iter().filter(|voter| !is_asked(voter)) {
+            let peers = self.peers.clone();
+            let renewal = renewal.clone();
+            let results = results.clone();
+            let timeout = self.timing.lease;
+            drop(M::spawn(async move {
+                let token = renewal.token;
+                let answer = peers.renew(voter, renewal, timeout).await;
+                if let Ok(RenewalAnswer::Granted { seq, lease }) = answer {
+                    let granted = LeaseClientInput::Granted { token, seq, lease };
+                    drop(results.send(granted).await);
+                }
+            }));
+        }
     }
 
     /// Sends a release to the leader in the background. The lease client repeats the release until

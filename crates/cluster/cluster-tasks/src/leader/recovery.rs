@@ -2,6 +2,8 @@
 //! attestation.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use twinsite_model::{Command, DisabledRule, LONG_LEASE, LongLeaseChange};
 use twinsite_model::{FloatingIpName, Generation, NodeId, State};
 
 /// A node that an operator declared lost.
@@ -91,6 +93,44 @@ pub fn pending_recovery(
         .filter(|node| note.lost(*node))
         .collect();
     pending
+}
+
+/// Returns the commands that account for the long leases of the lost nodes. The survivor may have
+/// missed a move and a grant, so each lost candidate of an address may have one. Without its note, a
+/// recovery may have lost any other node.
+pub(crate) fn long_lease_commands(
+    note: Option<&RecoveryNote>,
+    me: NodeId,
+    state: &State,
+) -> Vec<Command> {
+    let Some(spec) = &state.spec else {
+        return Vec::new();
+    };
+    let is_lost = |node: &NodeId| note.map_or(*node != me, |note| note.lost(*node));
+
+    let mut commands = Vec::new();
+    if note.is_some_and(|note| note.attested) {
+        let nodes = spec.nodes.iter().map(|node| node.id);
+        commands.push(Command::AttestPowerOff {
+            nodes: nodes.filter(is_lost).collect(),
+        });
+    } else if !DisabledRule::RecoveryIgnoresLongLease.is_seeded() {
+        for ip in spec.first_entrances() {
+            let candidates = spec.candidates(ip).map(|node| node.id);
+            let holders: BTreeSet<_> = candidates.filter(is_lost).collect();
+            let left = spec.timing().outlast(LONG_LEASE);
+            if !holders.is_empty() {
+                commands.push(Command::ChangeLongLease {
+                    ip: ip.name.clone(),
+                    change: LongLeaseChange::Assume { holders, left },
+                });
+            }
+        }
+    }
+
+    // A cluster with an older format grants no long lease.
+    commands.retain(|command| command.required_format() <= state.format);
+    commands
 }
 
 #[cfg(test)]

@@ -70,6 +70,10 @@ struct LinkSamples {
     unanswered: usize,
     /// Number of responses since the last unanswered ping.
     answered: usize,
+    /// Number of the voter's own pings since the last response.
+    calls: usize,
+    /// Number of unanswered pings since the voter's own last ping.
+    unanswered_since_call: usize,
     /// Number of unanswered pings that followed a response, since the link was last steady.
     interruptions: usize,
     /// Time at which the last answered ping was sent.
@@ -79,6 +83,14 @@ struct LinkSamples {
 }
 
 impl LinkSamples {
+    /// Whether the voter keeps calling, while it answers no ping. One that has just started is
+    /// answering before it has called several times.
+    const fn is_closed(&self) -> bool {
+        let keeps_calling =
+            self.calls >= UNANSWERED_PINGS && self.unanswered_since_call < UNANSWERED_PINGS;
+        keeps_calling && self.unanswered >= UNANSWERED_PINGS
+    }
+
     /// Returns the median of the newest round trips, of `count` at most.
     fn median(&self, count: usize) -> Option<Duration> {
         let mut sorted: Vec<_> = self.round_trips.iter().copied().take(count).collect();
@@ -140,6 +152,7 @@ impl Margins {
         samples.forget_old_days(now);
         let link = samples.links.entry(voter).or_default();
         link.unanswered = 0;
+        link.calls = 0;
         link.answered = link.answered.saturating_add(1);
         if link.answered >= STEADY_AFTER {
             link.interruptions = 0;
@@ -167,6 +180,15 @@ impl Margins {
         link.interruptions += usize::from(link.answered > 0);
         link.answered = 0;
         link.unanswered += 1;
+        link.unanswered_since_call += 1;
+    }
+
+    /// Records a ping from another node.
+    pub fn record_call(&self, node: NodeId) {
+        if let Some(link) = self.0.lock().links.get_mut(&node) {
+            link.calls += 1;
+            link.unanswered_since_call = 0;
+        }
     }
 
     /// Sets the voters to which only small packets pass.
@@ -182,6 +204,7 @@ impl Margins {
                 answered_age: link.answered_ping_at.map(|at| now.since(at)),
                 is_unsteady: link.interruptions >= INTERRUPTIONS_MIN,
                 loses_large_packets: samples.behind_black_hole.contains(voter),
+                is_closed: link.is_closed(),
             };
             (*voter, view)
         });
@@ -356,5 +379,24 @@ mod tests {
             margins.measured(BootTime::default()).farthest_voter,
             Some((NodeId(1), ms(1)))
         );
+    }
+
+    #[test]
+    fn a_link_is_closed_only_while_a_silent_voter_keeps_calling() {
+        let (margins, voter, now) = (Margins::default(), NodeId(2), BootTime::default());
+        let is_closed = || margins.reported_links(now)[&voter].is_closed;
+        let miss_pings = || (0..UNANSWERED_PINGS).for_each(|_| margins.record_unanswered(voter));
+
+        miss_pings();
+        margins.record_call(voter);
+        assert!(!is_closed(), "the voter has just started");
+        (1..UNANSWERED_PINGS).for_each(|_| margins.record_call(voter));
+        assert!(is_closed());
+
+        miss_pings();
+        assert!(!is_closed(), "the voter has died");
+        margins.record_call(voter);
+        margins.record_round_trip(now, voter, Duration::ZERO);
+        assert!(!is_closed());
     }
 }

@@ -1,15 +1,19 @@
 //! Handles requests from authenticated peers.
 
+use super::margins::Margins;
 use super::peers::{PeerRpc, ReleaseAck, ReportAck};
 use super::quorum::{QuorumWatch, confirmed_ago};
+use crate::address::long_lease;
 use crate::leader::controller_task::{ControllerBusy, ControllerHandle};
 use crate::redis::{self, PermitGrant};
 use crate::runtime::NodeRuntime;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_consensus::Consensus;
 use twinsite_controller::{
     NodeReport, ProviderDigest, Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal,
 };
+use twinsite_model::{Incarnation, Revision};
 use twinsite_model::{NodeId, Profile, Timing};
 
 /// Timeout for forwarding a release to the leader. The guardian retries it.
@@ -18,21 +22,25 @@ const FORWARD_TIMEOUT: Duration = Duration::from_millis(500);
 /// The server side of [`PeerRpc`].
 pub struct PeerRequestHandler<M: NodeRuntime, P: PeerRpc> {
     pub me: NodeId,
+    pub incarnation: Incarnation,
     /// Client for the other nodes.
     pub peers: P,
     pub controller_task: ControllerHandle,
     pub raft: Consensus<M>,
     pub quorum: QuorumWatch,
+    pub margins: Margins,
 }
 
 impl<M: NodeRuntime, P: PeerRpc> Clone for PeerRequestHandler<M, P> {
     fn clone(&self) -> Self {
         Self {
             me: self.me,
+            incarnation: self.incarnation,
             peers: self.peers.clone(),
             controller_task: self.controller_task.clone(),
             raft: self.raft.clone(),
             quorum: self.quorum.clone(),
+            margins: self.margins.clone(),
         }
     }
 }
@@ -43,6 +51,11 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
     pub fn knows_quorum(&self) -> bool {
         let age_max = self.timing().detection_time() / 4;
         self.quorum.age::<M>().is_some_and(|age| age < age_max)
+    }
+
+    /// Returns the long leases that this node confirms as a keeper.
+    pub fn long_leases(&self) -> BTreeSet<Revision> {
+        long_lease::confirmed_by(&self.raft.state(), (self.me, self.incarnation))
     }
 
     pub async fn report(&self, report: NodeReport) -> Result<ReportAck, ControllerBusy> {
@@ -75,9 +88,11 @@ impl<M: NodeRuntime, P: PeerRpc> PeerRequestHandler<M, P> {
         self.controller_task.renew(renewal).await.unwrap_or(busy)
     }
 
-    /// Grants the Redis endpoint on a node's host a permit, if a quorum confirms a primary.
+    /// Grants the Redis endpoint on a node's host a permit, if a quorum or a long lease confirms a
+    /// primary.
     pub async fn redis_permit(&self, node: NodeId) -> Option<PermitGrant> {
-        redis::grant(&self.raft, &self.peers, self.me, node).await
+        let long_leases = &self.quorum.long_leases;
+        redis::grant(&self.raft, &self.peers, long_leases, self.me, node).await
     }
 
     /// Handles the release of a token.

@@ -1,12 +1,14 @@
 //! Client interface to the other nodes.
 
 use futures_util::future::try_join_all;
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
 use twinsite_consensus::LogIndex;
 use twinsite_controller::{
     HealthDigest, NodeReport, ProviderDigest, Release, Renewal, RenewalAnswer,
 };
+use twinsite_model::Revision;
 use twinsite_model::{NodeId, Token};
 
 /// A node's response to a report.
@@ -70,6 +72,16 @@ pub trait PeerRpc: Clone + Send + Sync + 'static {
     /// Whether a node responds that it knows of a quorum. The default suits a node without peers.
     fn knows_quorum(&self, _to: NodeId, _timeout: Duration) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
+    }
+
+    /// Returns the long leases that a keeper confirms; none if the call fails. The default suits a
+    /// node without peers.
+    fn long_leases(
+        &self,
+        _to: NodeId,
+        _timeout: Duration,
+    ) -> impl Future<Output = BTreeSet<Revision>> + Send {
+        std::future::ready(BTreeSet::new())
     }
 
     /// Sends a lease renewal to a node.

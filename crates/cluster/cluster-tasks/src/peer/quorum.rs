@@ -3,6 +3,7 @@
 
 use super::peers::PeerRpc;
 use super::quorum_gaps::QuorumGaps;
+use crate::address::long_lease::LongLeaseWatch;
 use crate::runtime::NodeRuntime;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ pub struct QuorumWatch {
     heard: Arc<AtomicU64>,
     view: watch::Sender<ClusterView>,
     gaps: Arc<Mutex<QuorumGaps>>,
+    /// What stands in for the quorum at an owner with a long lease.
+    pub long_leases: LongLeaseWatch,
 }
 
 impl QuorumWatch {
@@ -85,7 +88,9 @@ impl QuorumWatch {
             self.record_quorum::<M>(age);
         }
 
-        let quorum = if self.is_known::<M>(timing) {
+        // Under a long lease, no other node gets this owner's clients, so it may place their rooms.
+        let has_long_lease = self.long_leases.is_held(M::boot_now(), timing);
+        let quorum = if self.is_known::<M>(timing) || has_long_lease {
             Quorum::Known
         } else {
             Quorum::Unknown

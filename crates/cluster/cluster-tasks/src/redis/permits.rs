@@ -1,8 +1,11 @@
 //! Permits to use the primary Redis. Each permit follows a quorum round that confirmed the primary
 //! after the request. It therefore expires a known time after the primary is revoked, even if a
 //! node is partitioned or stalled.
+//!
+//! Under a long lease, the owner's keepers stand in for that quorum.
 
 use super::holder::PermitGrant;
+use crate::address::long_lease::LongLeaseWatch;
 use crate::peer::peers::PeerRpc;
 use crate::peer::quorum::{confirmed_state, wait_while_state};
 use crate::runtime::NodeRuntime;
@@ -137,6 +140,7 @@ impl PermitIssuer {
         me: (NodeId, Incarnation),
         raft: Consensus<M>,
         peers: P,
+        long_leases: LongLeaseWatch,
         stop: CancellationToken,
     ) {
         let (_, mut changes) = raft.subscribe();
@@ -160,8 +164,25 @@ impl PermitIssuer {
                 () = stop.cancelled() => return,
                 () = wait_while_state(&raft, &mut changes, |now| now.redis == state.redis) => {}
                 () = work => {}
+                () = self.renew_under_long_lease(&raft, &long_leases) => {}
             }
         }
+    }
+
+    /// Issues permits while the request to a lost quorum times out. Never returns.
+    async fn renew_under_long_lease<M: NodeRuntime>(
+        &self,
+        raft: &Consensus<M>,
+        long_leases: &LongLeaseWatch,
+    ) {
+        while let Some((state, confirmed_at)) = confirmed_by_keepers(raft, long_leases)
+            && let Some(primary) = state.redis.usable()
+            && let Some(server) = address(&state, primary.node)
+        {
+            self.issue(server, primary, confirmed_at);
+            M::sleep(primary.permit / RENEWALS).await;
+        }
+        std::future::pending::<()>().await;
     }
 
     async fn renew<M: NodeRuntime, P: PeerRpc>(
@@ -193,15 +214,37 @@ impl PermitIssuer {
     }
 }
 
+/// Returns the state with the time at which the keepers of a long lease confirmed it, if that is
+/// recent enough for a permit.
+fn confirmed_by_keepers<M: NodeRuntime>(
+    raft: &Consensus<M>,
+    long_leases: &LongLeaseWatch,
+) -> Option<(Arc<State>, BootTime)> {
+    let confirmed_at = long_leases.confirmed_at()?;
+    let state = raft.state();
+    let permit = state.redis.usable()?.permit;
+    (M::boot_now() < confirmed_at + permit).then_some((state, confirmed_at))
+}
+
 /// Grants a permit to the endpoint on the host of `node`. The quorum round starts with this call.
 pub(crate) async fn grant<M: NodeRuntime, P: PeerRpc>(
     raft: &Consensus<M>,
     peers: &P,
+    long_leases: &LongLeaseWatch,
     me: NodeId,
     node: NodeId,
 ) -> Option<PermitGrant> {
-    let timeout = raft.state().redis.usable()?.permit;
-    let state = confirmed_state(raft, peers, me, timeout).await?;
+    let requested_at = M::boot_now();
+    let (state, confirmed_at) = match confirmed_by_keepers(raft, long_leases) {
+        Some(confirmed) => confirmed,
+        None => {
+            let timeout = raft.state().redis.usable()?.permit;
+            (
+                confirmed_state(raft, peers, me, timeout).await?,
+                requested_at,
+            )
+        }
+    };
 
     if !state.spec.as_ref()?.node(node)?.kind.serves() {
         return None;
@@ -211,7 +254,9 @@ pub(crate) async fn grant<M: NodeRuntime, P: PeerRpc>(
     Some(PermitGrant {
         server: address(&state, primary.node)?,
         token: primary.token,
-        duration: primary.permit,
+        duration: primary
+            .permit
+            .saturating_sub(requested_at.since(confirmed_at)),
     })
 }
 

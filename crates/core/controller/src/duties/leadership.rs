@@ -1,10 +1,11 @@
 //! Leader placement. The Raft leader should be outside the owner's site, so that the owner's
 //! failure needs no election. A leader with a faulty disk, a wrong clock or no free file
-//! descriptors steps down. So does one that is no sound voter, or that lacks a link which clients
-//! depend on.
+//! descriptors steps down. So does one that is no sound voter, that no majority can call, or that
+//! lacks a link which clients depend on.
 
 mod reach;
 
+use crate::evidence::callers;
 use crate::evidence::view::View;
 use crate::evidence::voters::{self, VoterCount, VoterFault};
 use crate::moves::difference;
@@ -139,7 +140,7 @@ impl TransferPlanner {
         }
 
         // Routine reports cause no evaluation of the leadership.
-        if reach::suspects_partition(view) {
+        if reach::suspects_partition(view) || callers::is_leader_uncallable(view) {
             let check_at = Some(view.now + view.timing.renew / 2);
             return TransferDecision::Stay { check_at };
         }
@@ -153,7 +154,10 @@ impl TransferPlanner {
     /// Returns a transfer that clients depend on. It waits for no quiet moment, because this leader
     /// may be the reason why none comes.
     fn urgent_transfer(&mut self, view: &View<'_>) -> Option<Transfer> {
-        if let Some(transfer) = self.step_down(view).or_else(|| reach::towards_owner(view)) {
+        let transfer = reach::to_locked_out_voter(view)
+            .or_else(|| self.step_down(view))
+            .or_else(|| reach::towards_owner(view));
+        if let Some(transfer) = transfer {
             return Some(transfer);
         }
 

@@ -2,6 +2,7 @@
 //! after an election.
 
 use crate::evidence::leader_term::Subject;
+use crate::evidence::long_leases;
 use crate::evidence::view::View;
 use twinsite_model::{Command, LeaseBound};
 
@@ -9,7 +10,10 @@ use twinsite_model::{Command, LeaseBound};
 /// granted now. A leader that knows the command was elected after this moment, and waits at least
 /// that long.
 pub(crate) fn expiry(view: &View<'_>) -> Option<(Subject, Command)> {
-    let is_due = view.state.lease_bound() != LeaseBound::of(view.timing)
+    // Under a long lease, an owner may still renew by the former timings.
+    let bound = view.state.lease_bound();
+    let is_due = bound != LeaseBound::of(view.timing)
+        && long_leases::last_permit(view).is_none_or(|at| at + bound.wait <= view.now)
         && view.leader_term.lease_manager.all_fenced_at() <= view.now + view.timing.wait();
     let command = Command::ForgetLongerLeases {
         spec_changed: view.state.spec_changed(),

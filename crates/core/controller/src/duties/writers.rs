@@ -5,6 +5,7 @@
 
 mod servers;
 
+use crate::evidence::long_leases;
 use crate::evidence::view::View;
 use servers::Servers;
 use twinsite_model::spec::TcpRouteSpec;
@@ -170,7 +171,8 @@ fn are_others_unused(view: &View<'_>, route: &RouteName, writer: &Writer) -> boo
 
     let chosen_at = view.leader_term.timeline.writer_chosen_at(route);
     let wait = view.timing.outlast(WRITER_PERMIT);
-    let have_permits_expired = chosen_at.is_some_and(|at| view.now >= at + wait);
+    let last_permit = chosen_at.max(long_leases::last_permit(view));
+    let have_permits_expired = last_permit.is_some_and(|at| view.now >= at + wait);
 
     let are_unused = have_all_followed || have_permits_expired;
     DisabledRule::WriterNotWaitedFor.hook(are_unused, true)

@@ -143,6 +143,7 @@ impl LeaderTerm {
             self.lease_manager.revocation_settled(&ip, ticket);
         }
         self.timeline.observe_cluster(now, state);
+        self.timeline.observe_long_leases(now, state);
 
         let before = std::mem::replace(&mut self.floating_ips, state.floating_ips.clone());
         for ip in changed_keys(&before, &state.floating_ips) {

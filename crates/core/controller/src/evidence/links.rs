@@ -16,6 +16,8 @@ pub enum LinkFault {
     Slow(Duration),
     /// The pings time out.
     Unanswered,
+    /// This end calls the other, but admits no call from it.
+    Closed(NodeId),
 }
 
 /// Returns the longest round trip with which two voters carry a failover.
@@ -36,8 +38,24 @@ pub(crate) fn fault(view: &View<'_>, one: NodeId, other: NodeId) -> Option<LinkF
     if one == other {
         return None;
     }
+
+    // The closed end's own pings pass, so only the other end can see this fault.
+    let closed = ends(view, one, other).find(|(report, peer)| link(report, *peer).is_closed);
+    if let Some((_, node)) = closed {
+        return Some(LinkFault::Closed(node));
+    }
+
     let views = ends(view, one, other).map(|(report, peer)| fault_seen(view.timing, report, peer));
     views.min()?
+}
+
+/// Returns the voters from which a node admits no call, although it calls them.
+pub(crate) fn closed_to(view: &View<'_>, node: NodeId) -> Vec<NodeId> {
+    let reports = view
+        .voters()
+        .filter_map(|voter| view.report_of_any_incarnation(voter.id));
+    let locked_out = reports.filter(|report| link(report, node).is_closed);
+    locked_out.map(|report| report.node).collect()
 }
 
 /// Whether a voter's last ping to a node was answered, on a sound link.

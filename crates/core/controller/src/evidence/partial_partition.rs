@@ -80,7 +80,7 @@ pub(crate) fn bridges_to(view: &View<'_>, node: NodeId) -> Vec<NodeId> {
 }
 
 /// Returns the time by which the node's next report or renewal was due.
-fn silence_began_by(view: &View<'_>, node: NodeId) -> BootTime {
+pub(super) fn silence_began_by(view: &View<'_>, node: NodeId) -> BootTime {
     let term = view.leader_term;
     let reported_at = term.reports.latest(node).map_or(term.elected_at, |it| it.0);
     let report_due = reported_at + report_interval(view.timing);

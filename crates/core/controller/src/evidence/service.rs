@@ -8,6 +8,7 @@
 
 use super::contact::Contact;
 use super::grade::{self, Grade, Impact, Outside};
+use super::long_leases;
 use super::view::View;
 use crate::feedback::certificates;
 use crate::moves::{names, owner_state, provider_calls};
@@ -83,6 +84,15 @@ fn for_new_clients(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     }
     if ip.reach().is_routed() && (is_gone || receiver != owner.node) {
         return through_provider(view, ip, receiver);
+    }
+
+    // An owner that is cut off from the other nodes may still serve under its long lease.
+    if is_gone && long_leases::of_silent_holder(view, &ip.name).is_some() {
+        match responds(view, ip) {
+            Some(true) => return Service::Served(view.now),
+            Some(false) => {}
+            None => return Service::Unknown,
+        }
     }
 
     // A move leaves the address vacant until the new owner holds it. A routed address has no such

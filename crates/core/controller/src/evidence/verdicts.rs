@@ -1,6 +1,6 @@
-//! Derives verdicts from health votes, by a majority of the live observers. One node's bad link
-//! therefore ejects no upstream. The owner's site decides a tie, because all clients come through
-//! it.
+//! Derives verdicts from health votes. The node that gets the clients decides, because an upstream
+//! serves them only if that node reaches it. Without such a node, a majority of the live observers
+//! decides.
 //!
 //! The probes apply rise and fall; this module only counts votes. It recounts an upstream when one
 //! of its votes or its verdict changes, and all upstreams when the set of observers changes.
@@ -8,6 +8,7 @@
 use crate::report::{DETAIL_LENGTH_MAX, FailedProbes, NodeReport, UpstreamView};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use twinsite_model::DisabledRule;
 use twinsite_model::state::EVIDENCE_MAX;
 use twinsite_model::{BootTime, Incarnation, NewVerdict, NodeId, UpstreamName, Verdict};
 
@@ -30,7 +31,7 @@ pub(crate) struct HealthVotes {
     changed: BTreeSet<UpstreamName>,
     /// The observers of the last count.
     observers: Observers,
-    /// The upstreams that only a tie would eject, each with the time at which it does.
+    /// The upstreams that would be ejected without a majority, each with the time at which it does.
     ejections: BTreeMap<UpstreamName, BootTime>,
     /// Total number of votes examined, for the scaling tests.
     pub(crate) work: u64,
@@ -40,11 +41,14 @@ pub(crate) struct HealthVotes {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Observers {
     pub(crate) all: BTreeSet<NodeId>,
-    /// Those that decide a tie.
+    /// Those whose votes come first.
     pub(crate) deciding: BTreeSet<NodeId>,
-    /// Time for which a tie must last before it ejects an upstream. Its rooms would outlast a
+    /// The database servers, on which those votes only decide a tie. A change of the writer harms
+    /// more than a move of the address.
+    pub(crate) by_majority: BTreeSet<UpstreamName>,
+    /// Time after which their votes eject an upstream without a majority. Its rooms would outlast a
     /// shorter cut.
-    pub(crate) tie_delay: Duration,
+    pub(crate) dissent_delay: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -266,22 +270,24 @@ impl HealthVotes {
         let ejects_at = self
             .ejections
             .remove(upstream)
-            .unwrap_or(now + self.observers.tie_delay);
+            .unwrap_or(now + self.observers.dissent_delay);
         let votes = self.votes.get(upstream)?;
         self.work += votes.len() as u64;
 
-        let tally = Tally::of(votes, &self.observers.all);
-        let deciding = if tally.is_tie() {
-            Tally::of(votes, &self.observers.deciding)
+        let of_all = Tally::of(votes, &self.observers.all).majority();
+        let of_deciding = Tally::of(votes, &self.observers.deciding).majority();
+        let is_by_majority = self.observers.by_majority.contains(upstream);
+        let health = if DisabledRule::VerdictsOverruleOwner.hook(is_by_majority, true) {
+            of_all.or(of_deciding)?
         } else {
-            tally
+            of_deciding.or(of_all)?
         };
-        let health = deciding.majority()?;
         if health == known(upstream)? {
             return None;
         }
 
-        if tally.is_tie() && health == Verdict::Unhealthy && now < ejects_at {
+        let is_disputed = of_all != Some(health);
+        if is_disputed && health == Verdict::Unhealthy && now < ejects_at {
             self.ejections.insert(upstream.clone(), ejects_at);
             return None;
         }
@@ -354,10 +360,6 @@ impl Tally {
             good,
             bad: counted().count() - good,
         }
-    }
-
-    const fn is_tie(self) -> bool {
-        self.good == self.bad && self.good + self.bad == self.observers
     }
 
     /// Returns `None` without a majority. The verdict then stays unchanged.

@@ -3,6 +3,7 @@
 use super::contact::Contact;
 use super::index::{Index, SiteHealth};
 use super::leader_term::LeaderTerm;
+use super::long_leases;
 use super::partial_partition;
 use super::verdicts::Observers;
 use crate::report::{FloatingIpView, NodeReport};
@@ -117,17 +118,17 @@ impl<'a> View<'a> {
             .collect()
     }
 
-    /// Returns the observers, and those that decide a tie of their votes. These are at the site of
-    /// all `receivers`, the nodes that get the clients' packets.
+    /// Returns the observers, and those whose votes come first. These are the `receivers`, the nodes
+    /// that get the clients' packets, if all are at one site.
     pub(crate) fn voting_observers(&self, receivers: impl Iterator<Item = NodeId>) -> Observers {
-        let sites: BTreeSet<_> = receivers.filter_map(|node| self.site_of(node)).collect();
-        let decides = |node: &&NodeId| {
-            let gets_clients = sites.len() == 1 && self.site_of(**node) == sites.first().copied();
-            // A node that reaches no upstream is at fault itself, and loses the address.
-            gets_clients && self.has_good_vote(**node) == Some(true)
-        };
+        let receivers: BTreeSet<_> = receivers.collect();
+        let sites: BTreeSet<_> = receivers.iter().map(|node| self.site_of(*node)).collect();
+
+        // A node that reaches no upstream is at fault itself, and loses the address.
+        let decides = |node: &&NodeId| sites.len() == 1 && self.has_good_vote(**node) == Some(true);
         let all = self.observers();
-        let deciding = all.iter().filter(decides).copied().collect();
+        let deciding = all.intersection(&receivers).filter(decides);
+        let deciding = deciding.copied().collect();
 
         // A cut that has closed an entrance has lasted that long already.
         let mut closures = self
@@ -136,16 +137,18 @@ impl<'a> View<'a> {
             .with_spares()
             .iter()
             .filter_map(|ip| self.state.closure(&ip.name));
-        let tie_delay = if closures.any(|closure| !closure.is_manual) {
+        let dissent_delay = if closures.any(|closure| !closure.is_manual) {
             Duration::ZERO
         } else {
             self.long_delay()
         };
 
+        let servers = self.spec.primary_routes().flat_map(|it| &it.upstreams);
         Observers {
             all,
             deciding,
-            tie_delay,
+            by_majority: servers.cloned().collect(),
+            dissent_delay,
         }
     }
 
@@ -269,6 +272,14 @@ impl<'a> View<'a> {
             Some(isolated_at) => silent_at.max(isolated_at + self.timing.lease),
             None => silent_at,
         }
+    }
+
+    /// Returns the time at which every lease of an address has expired on every clock within the
+    /// drift bound, assuming no further grants.
+    pub(crate) fn fence_at(&self, ip: &FloatingIpName) -> BootTime {
+        let granted = self.leader_term.lease_manager.fence_at(ip);
+        let wait = self.state.lease_bound().wait;
+        long_leases::last_renewal(self, ip).map_or(granted, |at| granted.max(at + wait))
     }
 
     /// Whether most voters neither report to this leader nor answer its pings.

@@ -56,6 +56,10 @@ impl VoterFault {
                     time.as_millis()
                 ),
                 LinkFault::Unanswered => format!("its pings to {} time out", name(*peer)),
+                LinkFault::Closed(node) if node == peer => {
+                    format!("the peer port of {} is closed to it", name(*peer))
+                }
+                LinkFault::Closed(_) => format!("its peer port is closed to {}", name(*peer)),
             },
         }
     }
@@ -172,7 +176,8 @@ fn own_fault(view: &View<'_>, me: NodeId, voter: NodeId) -> Option<VoterFault> {
     view.lags(voter).then_some(VoterFault::Lagging)
 }
 
-/// Returns the voter with the most faulty links to the others. In a tie, that is a witness.
+/// Returns the voter with the most faulty links to the others. In a tie, that is one with a
+/// closed port, or else a witness.
 fn worst_connected(view: &View<'_>, voters: &[NodeId]) -> Option<(NodeId, VoterFault)> {
     let faulty_links = |voter: NodeId| {
         let peers = voters.iter();
@@ -183,10 +188,12 @@ fn worst_connected(view: &View<'_>, voters: &[NodeId]) -> Option<(NodeId, VoterF
             .is_some_and(|node| node.kind == NodeKind::Witness)
     };
 
+    let is_closed = |voter| faulty_links(voter).any(|(_, fault)| fault == LinkFault::Closed(voter));
+
     let voter = voters
         .iter()
         .copied()
-        .max_by_key(|voter| (faulty_links(*voter).count(), is_witness(*voter)))?;
+        .max_by_key(|it| (faulty_links(*it).count(), is_closed(*it), is_witness(*it)))?;
     let (peer, fault) = faulty_links(voter).next()?;
     Some((voter, VoterFault::Link { peer, fault }))
 }

@@ -53,6 +53,14 @@ fn voter_alarms(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
             LinkFault::Unsteady => {
                 format!("its link to {peer} loses many packets: repair the link")
             }
+            LinkFault::Closed(closed) => {
+                let port = view.node(closed).map_or(0, |it| it.peer.port());
+                format!(
+                    "calls between it and {peer} pass in one direction only: open TCP port \
+                     {port} of {} to the other nodes",
+                    view.name(closed)
+                )
+            }
             // The measured time varies, and each new text would be a new alarm.
             LinkFault::Slow(_) | LinkFault::Unanswered => format!(
                 "a response from {peer} takes more than {} ms: repair the link, or choose a \

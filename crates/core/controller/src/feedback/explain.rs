@@ -317,10 +317,16 @@ fn possible_failover(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec, target: N
         MoveTrigger::Released,
     );
     let after_silence = prediction::after_silence(view, ip, Some(target), &failover_stats);
+    let mut after_silence = delays.apply(after_silence, view.timing.wait());
+    if view.state.long_leases.contains_key(&ip.name) {
+        // The wait begins only when another keeper has reported the end of the long lease.
+        after_silence.about += view.timing.lease + crate::report::report_interval(view.timing);
+    }
+
     Forecast::Possible {
         target,
         after_crash: delays.apply(after_crash, Duration::ZERO),
-        after_silence: delays.apply(after_silence, view.timing.wait()),
+        after_silence,
     }
 }
 
@@ -346,8 +352,23 @@ fn obstacles_to_any_failover(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -
 
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     why.extend(lost_quorum(view, me, owner));
+    why.extend(long_lease_obstacle(view, ip));
     why.extend(owner.and_then(|owner| redis::obstacle_after_loss_of(view, owner)));
     why
+}
+
+/// Returns the reason why a successor would wait for the whole long lease. Another keeper than the
+/// owner could end that lease.
+fn long_lease_obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
+    let lease = view.state.long_leases.get(&ip.name)?;
+    if lease.ending.is_some() {
+        return Some("the long lease has not ended yet".to_owned());
+    }
+
+    let minutes = twinsite_model::LONG_LEASE.as_secs() / 60;
+    (lease.keepers == lease.holders).then(|| {
+        format!("the owner has a long lease, and serves {minutes} minutes without a quorum")
+    })
 }
 
 /// Returns the reason why the loss of the owner would also be the loss of the quorum.

@@ -243,7 +243,7 @@ fn fence(
     let wait = if leases.is_released(&ip.name, owner) {
         Duration::ZERO
     } else {
-        leases.fence_at(&ip.name).max(view.now).since(view.now)
+        view.fence_at(&ip.name).max(view.now).since(view.now)
     };
     step(format!("every lease of {name} has ended"), wait)
 }

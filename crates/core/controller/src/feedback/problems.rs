@@ -12,6 +12,8 @@ use super::alarms;
 use super::notice::{Alarm, Obstacle};
 use crate::duties::format;
 use crate::evidence::grade;
+use crate::evidence::links;
+use crate::evidence::long_leases;
 use crate::evidence::routes::{self, RouteFault};
 use crate::evidence::service::Failure;
 use crate::evidence::view::View;
@@ -22,6 +24,7 @@ use crate::report::FaultKind;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use symptoms::Symptom;
+use twinsite_model::WallTime;
 use twinsite_model::{FloatingIpName, NodeId, Revision, RouteId, SiteName, UpstreamName, Verdict};
 
 /// A cause, and all that follows from it.
@@ -69,12 +72,23 @@ pub enum Cause {
         node: NodeId,
         why: String,
     },
+    /// The peer port of this node admits no call from these voters.
+    ClosedPort {
+        node: NodeId,
+        callers: Vec<NodeId>,
+    },
     /// These nodes do not report.
     Missing {
         nodes: Vec<NodeId>,
         /// Number of further voter failures that the quorum survives; `None` if no voter is
         /// missing.
         tolerated: Option<u32>,
+    },
+    /// These silent nodes may serve under a long lease, so no successor takes over.
+    LongLease {
+        holders: Vec<NodeId>,
+        /// The end of the wait.
+        until: WallTime,
     },
     /// These nodes cannot move an address at its provider.
     Provider {
@@ -204,6 +218,14 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
 
     match first {
         Symptom::Paused => Cause::Paused,
+        Symptom::LongLease(ip) => Cause::LongLease {
+            holders: long_lease_holders(view, ip),
+            until: view.wall().plus(view.fence_at(ip).since(view.now)),
+        },
+        Symptom::Closed(node) => Cause::ClosedPort {
+            node: *node,
+            callers: links::closed_to(view, *node),
+        },
         Symptom::Stopped(node, why) => Cause::Stopped {
             node: *node,
             why: why.clone(),
@@ -277,6 +299,11 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
     }
 }
 
+fn long_lease_holders(view: &View<'_>, ip: &FloatingIpName) -> Vec<NodeId> {
+    let lease = long_leases::of_silent_holder(view, ip).into_iter();
+    lease.flat_map(|it| &it.holders).copied().collect()
+}
+
 /// Returns the reasons of the candidates whose probes fail, if no upstream is healthy. The problem
 /// has the error of a probe, and such a reason only refers to that.
 fn node_reasons(view: &View<'_>, cause: &Cause) -> Vec<String> {
@@ -313,6 +340,16 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
     match cause {
         Cause::OldFormat(_) => true,
         Cause::NoFailover(_) => false,
+        Cause::LongLease { holders, .. } => match symptom {
+            Symptom::LongLease(ip) => long_lease_holders(view, ip) == *holders,
+            Symptom::Missing(nodes) => nodes == holders,
+            _ => {
+                let is_leased = |ip| long_lease_holders(view, ip) == *holders;
+                symptom.unreached().is_some_and(is_leased)
+                    || alarm == Some(&Alarm::RedisMissing)
+                    || follows_from_loss(view, holders, symptom)
+            }
+        },
         // The pause explains an outage only if it blocks the move that the address needs.
         Cause::Paused => symptom
             .unserved()
@@ -320,7 +357,7 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
         Cause::Missing { nodes, .. } | Cause::Withdrawn(nodes) => {
             follows_from_loss(view, nodes, symptom)
         }
-        Cause::Stopped { node, .. } => {
+        Cause::Stopped { node, .. } | Cause::ClosedPort { node, .. } => {
             symptom.node() == Some(*node) || follows_from_loss(view, &[*node], symptom)
         }
         Cause::Provider { ip, nodes, .. } => match alarm {
@@ -625,6 +662,8 @@ fn lead(view: &View<'_>, conditions: &[Alarm]) -> Option<Alarm> {
 fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> Option<Repair> {
     match cause {
         Cause::Paused => Some(Repair::Resume),
+        // A failover would wait for the same lease.
+        Cause::LongLease { .. } => None,
         Cause::Alarm(Alarm::BreakerOpen { .. }) => Some(Repair::ResetBreaker),
         _ => {
             // The leader would refuse a failover while a move is running.

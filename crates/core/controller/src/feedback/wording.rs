@@ -127,6 +127,7 @@ impl Summary {
             (
                 Cause::Missing { .. }
                 | Cause::Stopped { .. }
+                | Cause::ClosedPort { .. }
                 | Cause::Withdrawn(_)
                 | Cause::NoFailover(_),
                 _,
@@ -189,6 +190,15 @@ impl Cause {
             ),
             Self::NoFailover(why) => format!("A failover would not keep the service: {why}"),
             Self::Stopped { node, why } => format!("{} has stopped: {why}", state.node_name(*node)),
+            Self::ClosedPort { node, callers } => {
+                let spec = state.spec.as_ref().and_then(|spec| spec.node(*node));
+                format!(
+                    "{} runs, but its peer port {} is closed to {}",
+                    state.node_name(*node),
+                    spec.map(|it| it.peer.to_string()).unwrap_or_default(),
+                    names(callers)
+                )
+            }
             Self::Withdrawn(nodes) => format!("The certificate of {} is withdrawn", names(nodes)),
             Self::Paused => state.pause.as_ref().map_or_else(String::new, |pause| {
                 let reason = twinsite_diagnostics::one_line(&pause.reason);
@@ -220,6 +230,12 @@ impl Cause {
                     tolerance.unwrap_or_default()
                 )
             }
+            Self::LongLease { holders, until } => format!(
+                "{} is silent, but may still serve under a long lease; no successor takes over \
+                 before {}",
+                names(holders),
+                until.to_minute()
+            ),
             Self::Provider { ip, nodes, why } => {
                 format!("{} cannot move {ip} at its provider: {why}", names(nodes))
             }
@@ -272,6 +288,15 @@ fn remedy(state: &State, problem: &Problem) -> String {
              version runs."
         }
         Cause::NoFailover(_) => "`twinsite explain` lists all reasons.",
+        Cause::LongLease { holders, .. } => {
+            let names: Vec<_> = holders.iter().map(|it| state.node_name(*it)).collect();
+            return format!(
+                "If you have made sure that {} is powered off, `twinsite members attest-power-off \
+                 {}` ends the wait.",
+                list(&names),
+                names.join(" ")
+            );
+        }
         Cause::Withdrawn(_) => {
             "`twinsite members remove NAME` takes such a node out of the quorum."
         }
@@ -282,6 +307,10 @@ fn remedy(state: &State, problem: &Problem) -> String {
              remove NAME` instead."
         }
         Cause::Stopped { .. } => "`df` and `dmesg` on that host show the state of its disk.",
+        Cause::ClosedPort { .. } => {
+            "Open that TCP port to the other nodes, in the firewall of that host and in any before \
+             it. `twinsite check --network` on another host tests it."
+        }
         Cause::Paused => "`twinsite resume` ends the pause.",
         Cause::Missing { .. } => {
             "Check the power and network of each missing host, and then `systemctl status \
@@ -342,6 +371,9 @@ fn follows(state: &State, cause: &Cause, alarm: &Alarm) -> Option<String> {
     let is_said = match (cause, alarm) {
         (Cause::Alarm(own), _) => own == alarm,
         (Cause::NodeFault { why: own, .. }, Alarm::NodeDegraded { why, .. }) => own == why,
+        (Cause::ClosedPort { .. }, Alarm::NodeDegraded { kind, .. }) => {
+            *kind == crate::FaultKind::Distance
+        }
         (Cause::Stopped { .. }, Alarm::NodeDegraded { kind, .. }) => {
             *kind == crate::FaultKind::Disk
         }

@@ -13,6 +13,7 @@ use super::provider_calls::{self, ProviderProgress, Route};
 use super::results;
 use super::rules::{self, MoveUrgency};
 use crate::evidence::grade::{self, Outside};
+use crate::evidence::long_leases;
 use crate::evidence::view::View;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
@@ -202,6 +203,10 @@ impl Journal<'_> {
     }
 
     fn assign(&self, target: &Fitness) -> NextAction {
+        if let Some(wait) = wait_for_lost_holder(self.view, &self.ip.name) {
+            return wait;
+        }
+
         match target {
             Fitness::Fit => NextAction::propose([self.assign_command()]),
             Fitness::Unknown { until } => NextAction::wait(Some(*until), FIRST_REPORTS),
@@ -641,6 +646,9 @@ pub(crate) enum FenceProgress {
 /// Checks whether the old owner is fenced: by its release, by an operator's attestation, or by the
 /// end of its leases.
 pub(crate) fn fenced(view: &View<'_>, ip: &FloatingIpName, operation: &Operation) -> FenceProgress {
+    if let Some(wait) = wait_for_lost_holder(view, ip) {
+        return FenceProgress::Waiting(wait);
+    }
     let Some(from) = &operation.from else {
         return FenceProgress::Complete(Fence::NoOwner, "there was no owner".to_owned());
     };
@@ -658,7 +666,7 @@ pub(crate) fn fenced(view: &View<'_>, ip: &FloatingIpName, operation: &Operation
     }
 
     // By this time, the leases from this and all earlier leaders have ended, even on a slow clock.
-    let leases_end = lease_manager.fence_at(ip);
+    let leases_end = view.fence_at(ip);
     if view.now < leases_end {
         let awaited = format!(
             "{} to release token {}, or its lease to end",
@@ -677,6 +685,14 @@ pub(crate) fn fenced(view: &View<'_>, ip: &FloatingIpName, operation: &Operation
 
     let detail = format!("every lease of token {} has ended", from.token);
     FenceProgress::Complete(Fence::LeaseEnded, detail)
+}
+
+/// Returns the wait for a node that a forced recovery has left behind. That node may have got the
+/// address later than the survivor knows, so no news of the known owner ends this wait.
+fn wait_for_lost_holder(view: &View<'_>, ip: &FloatingIpName) -> Option<NextAction> {
+    long_leases::of_silent_holder(view, ip).filter(|lease| lease.token.is_none())?;
+    let awaited = "the long lease that a lost node may have to end";
+    Some(NextAction::wait(Some(view.fence_at(ip)), awaited))
 }
 
 /// Whether a command revokes the owner's right to renew.

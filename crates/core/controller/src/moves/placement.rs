@@ -18,6 +18,7 @@ use super::owner_state::has_successor;
 use super::rule_result::RuleResult;
 use super::wait_reason::WaitReason;
 use crate::evidence::grade::{self, Evidence};
+use crate::evidence::long_leases;
 use crate::evidence::view::View;
 use crate::feedback::notice::Decision;
 use crate::lease::messages::ReleaseSource;
@@ -72,6 +73,14 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         MoveNeed::Now(cause) => cause,
         MoveNeed::NotBefore(until) => return PlacementDecision::Stay { until },
     };
+
+    // A move would revoke the token of an owner that may still serve, and may return.
+    if long_leases::of_silent_holder(view, &ip.name).is_some()
+        && cause.reason != Reason::OwnerReleased
+        && let Some(until) = long_leases::last_renewal(view, &ip.name)
+    {
+        return wait(WaitReason::LongLease, until);
+    }
 
     // A new leader waits for every candidate's report. It skips the wait if the owner has stopped
     // and runs again: a candidate that was silent for that whole restart is probably down.

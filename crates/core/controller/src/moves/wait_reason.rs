@@ -20,6 +20,8 @@ pub enum WaitReason {
     RetryDelay,
     /// Nodes that have just started have not probed their upstreams yet.
     FirstProbes,
+    /// The owner is silent, and may still serve under its long lease.
+    LongLease,
 }
 
 impl WaitReason {
@@ -36,6 +38,7 @@ impl WaitReason {
             Self::OwnerReload => "for the owner to finish its reload",
             Self::RetryDelay => "before it retries a node that has just given up the address",
             Self::FirstProbes => "for starting nodes to probe their upstreams",
+            Self::LongLease => "for the long lease of a silent owner to end",
         }
     }
 }

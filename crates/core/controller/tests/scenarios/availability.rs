@@ -187,6 +187,7 @@ fn leadership_stays_while_an_address_is_unreachable() {
 #[test]
 fn successive_host_losses_are_not_a_crash_loop() {
     let mut cluster = Cluster::new(|_| {});
+    cluster.are_silent_hosts_off = true;
     for _ in 0..3 {
         let owner = cluster.owner_node().unwrap();
         cluster.silent.insert(owner);

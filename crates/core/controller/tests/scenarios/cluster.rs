@@ -103,6 +103,8 @@ pub(crate) struct Cluster {
     pub(crate) tunnels: u32,
     /// Nodes that send no reports or renewals.
     pub(crate) silent: BTreeSet<NodeId>,
+    /// Whether the silent nodes also answer no pings, as after a power loss.
+    pub(crate) are_silent_hosts_off: bool,
     /// The time before which the reports of a node do not arrive.
     pub(crate) reports_from: BTreeMap<NodeId, Duration>,
     /// Nodes that an operator is draining.
@@ -236,6 +238,7 @@ impl Cluster {
             site_reachable: false,
             tunnels: 0,
             silent: BTreeSet::new(),
+            are_silent_hosts_off: false,
             reports_from: BTreeMap::new(),
             emptied: BTreeSet::new(),
             unprobed: BTreeSet::new(),
@@ -485,6 +488,9 @@ impl Cluster {
 
         let spec = self.core.state.spec.as_ref().unwrap();
         report.peers_heard = spec.nodes.iter().map(|node| node.id).collect();
+        if self.are_silent_hosts_off {
+            report.peers_heard = &report.peers_heard - &self.silent;
+        }
         if spec.node(node).unwrap().kind.serves() {
             let view = |upstream: &twinsite_model::spec::UpstreamSpec| UpstreamView {
                 upstream: upstream.name.clone(),

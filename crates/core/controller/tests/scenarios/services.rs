@@ -2,6 +2,7 @@
 
 mod application;
 mod first_start;
+mod long_lease;
 mod writers;
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};

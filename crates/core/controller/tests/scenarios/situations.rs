@@ -385,6 +385,7 @@ fn an_alarm_outlasts_a_change_of_leader_unless_it_is_over() {
 #[test]
 fn a_leader_that_hears_no_majority_does_not_judge_the_service() {
     let mut cluster = cluster();
+    cluster.are_silent_hosts_off = true;
     cluster.silent.extend(BOTH);
     cluster.run(20 * SECOND);
     assert_alarms(&cluster, &["redundancy-lost", "no-standby"]);

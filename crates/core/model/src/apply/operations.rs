@@ -67,6 +67,11 @@ impl State {
                 entry.finish(now, Step::Fence, StepResult::Done, detail)?;
                 entry.fence = Some(*fence);
                 let token = entry.from.as_ref().map(|owner| owner.token);
+
+                // The fence is the proof that the long lease of that token is over too.
+                self.long_leases
+                    .retain(|name, lease| name != ip || lease.token.is_none());
+
                 let events = vec![
                     finished(ip, *operation, Step::Fence, StepResult::Done, detail),
                     Event::Fenced {

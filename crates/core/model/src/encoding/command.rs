@@ -11,6 +11,7 @@ use super::fields::{
     read_token, required, required_token, write_address, write_choices, write_name, write_nanos,
     write_room, write_token,
 };
+use super::long_lease;
 use super::wire::log_proposal::Command as Wire;
 use super::{DecodeError, acme, certificate, records, redis, spec, wire};
 use crate::command::{Command, NewVerdict};
@@ -215,6 +216,12 @@ pub(super) fn write(command: &Command) -> Wire {
         Command::MoveApplication { to, why } => Wire::MoveApplication(wire::MoveApplication {
             to: write_name(to),
             why: why.clone(),
+        }),
+        Command::ChangeLongLease { ip, change } => {
+            Wire::ChangeLongLease(long_lease::write_change(ip, change))
+        }
+        Command::AttestPowerOff { nodes } => Wire::AttestPowerOff(wire::AttestPowerOff {
+            nodes: long_lease::write_nodes(nodes),
         }),
         Command::ChooseWriter { route, upstream } => Wire::ChooseWriter(wire::ChooseWriter {
             route: write_name(route),
@@ -467,6 +474,10 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         Wire::MoveApplication(c) => Command::MoveApplication {
             to: read_name(c.to, "to")?,
             why: c.why,
+        },
+        Wire::ChangeLongLease(c) => long_lease::read_change(c)?,
+        Wire::AttestPowerOff(c) => Command::AttestPowerOff {
+            nodes: long_lease::read_nodes(c.nodes),
         },
         Wire::ChooseWriter(c) => Command::ChooseWriter {
             route: read_name(c.route, "route")?,

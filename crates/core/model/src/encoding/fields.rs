@@ -177,7 +177,7 @@ choice!(
     LogTrialOutcome,
     [Kept, Undone, Failed, Superseded]
 );
-choice!(RedisMode, LogRedisMode, [Paired, Solo]);
+choice!(RedisMode, LogRedisMode, [Paired, Solo, Followed]);
 choice!(Outcome, LogOutcome, [Verified, Unverified, Aborted]);
 
 pub(super) fn write_choices<C: WireEnum + Copy>(choices: &[C]) -> Vec<i32> {

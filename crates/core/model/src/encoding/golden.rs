@@ -124,6 +124,7 @@ fn states() -> Vec<(&'static str, State)> {
         ),
         ("state-unstarted", samples::state_with_unstarted_upstream()),
         ("state-kinds", samples::kinds::state()),
+        ("state-long-lease", samples::long_leases::state()),
     ]
 }
 

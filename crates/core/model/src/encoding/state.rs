@@ -7,6 +7,7 @@ use super::fields::{
     WireEnum, read_address, read_name, read_nanos, read_room, read_secret, required,
     required_token, write_address, write_name, write_nanos, write_room, write_token,
 };
+use super::long_lease;
 use super::{
     DecodeError, acme, certificate, drill, operation, provider_call, records, redis, request, spec,
     wire,
@@ -90,6 +91,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
             .collect(),
         longest_lease_ns: write_nanos(state.longest_lease.lease),
         longest_wait_ns: write_nanos(state.longest_lease.wait),
+        long_leases: state.long_leases.iter().map(long_lease::write).collect(),
         drill: state.drill.as_ref().map(drill::write),
         drills: state.drills.iter().map(drill::write_record).collect(),
         ticket_keys: state.ticket_keys.iter().map(write_ticket_key).collect(),
@@ -166,6 +168,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             lease: read_nanos(state.longest_lease_ns),
             wait: read_nanos(state.longest_wait_ns),
         },
+        long_leases: table(state.long_leases, "long_leases", long_lease::read)?,
         nodes: table(state.nodes, "nodes", |node| Ok(read_node(node)))?,
         // The set passes through `table` to reject unsorted or repeated ids.
         retired_nodes: table(retired.collect(), "retired_nodes", |node| Ok((node, ())))?

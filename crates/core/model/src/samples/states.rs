@@ -136,6 +136,7 @@ pub(crate) fn rich_state() -> State {
         pending_spec: None,
         spec_settled: Revision(0),
         longest_lease: LeaseBound::default(),
+        long_leases: BTreeMap::new(),
         nodes: BTreeMap::from([(NodeId(1), incarnation)]),
         retired_nodes: BTreeSet::from([NodeId(9), NodeId(10)]),
         retired_names: BTreeMap::new(),

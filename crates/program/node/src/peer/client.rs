@@ -11,7 +11,7 @@ use super::{DrillStartRequest, EndedDrill, REMOVED, drill_wire};
 use crate::tasks::Raft;
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -528,6 +528,14 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
             client.ping(pb::PingRequest::default()).await
         });
         answer.await.is_ok_and(|answer| answer.knows_quorum)
+    }
+
+    async fn long_leases(&self, to: NodeId, timeout: Duration) -> BTreeSet<Revision> {
+        let answer = self.call(to, CallPriority::Urgent, timeout, async |mut client| {
+            client.ping(pb::PingRequest::default()).await
+        });
+        let ids = answer.await.map(|answer| answer.long_leases);
+        ids.into_iter().flatten().map(Revision).collect()
     }
 
     async fn ping_large(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {

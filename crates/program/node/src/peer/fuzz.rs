@@ -64,6 +64,7 @@ fn report() -> Vec<u8> {
             answered_age_ms: Some(300),
             unsteady: true,
             loses_large_packets: true,
+            closed: true,
         }],
         has_upstreams: true,
         upstreams: vec![pb::ReportedUpstream {

@@ -36,6 +36,7 @@ pub(super) fn links_to_pb(all: &BTreeMap<NodeId, LinkView>) -> Vec<pb::ReportedL
             .and_then(|age| u64::try_from(age.as_millis()).ok()),
         unsteady: link.is_unsteady,
         loses_large_packets: link.loses_large_packets,
+        closed: link.is_closed,
     });
     messages.collect()
 }
@@ -46,6 +47,7 @@ pub(super) fn links(messages: &[pb::ReportedLink]) -> BTreeMap<NodeId, LinkView>
             answered_age: message.answered_age_ms.map(Duration::from_millis),
             is_unsteady: message.unsteady,
             loses_large_packets: message.loses_large_packets,
+            is_closed: message.closed,
         };
         (NodeId(message.voter), link)
     });

@@ -489,12 +489,15 @@ impl NodeService for NodePeerService {
         padding.truncate(PADDING_BYTES_MAX);
 
         let handler = &self.deps.request_handler;
+        handler.margins.record_call(caller);
+
         let public_addresses = handler.peers.public_addresses().of(handler.me);
         let public_addresses = public_addresses.iter().map(ToString::to_string).collect();
         let state = self.raft().state();
         Ok(Response::new(pb::PingResponse {
             caller_incarnation: state.nodes.get(&caller).map(|known| known.incarnation.0),
             knows_quorum: handler.knows_quorum(),
+            long_leases: handler.long_leases().iter().map(|id| id.0).collect(),
             wall_ms: TokioRuntime::wall_now().0,
             padding,
             public_addresses,

@@ -8,6 +8,7 @@ pub(crate) mod dynamic_upstreams;
 pub(crate) mod file_roots;
 pub(crate) mod media;
 pub(crate) mod moved_calls;
+mod own_probes;
 pub(crate) mod passive;
 pub(crate) mod redis;
 pub(crate) mod restarting;

@@ -54,6 +54,7 @@ exercises![
     "site-loss-with-leader",
     "witness-lost",
     "witness-then-site",
+    "witness-then-standby",
     "majority-lost",
     "power-cut",
     "site-isolated",

@@ -12,4 +12,5 @@ pub(crate) mod liveness;
 pub(crate) mod oracle;
 pub(crate) mod room_log;
 mod rooms_check;
+mod sound_owner;
 pub(crate) mod watch;

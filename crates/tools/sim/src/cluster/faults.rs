@@ -5,6 +5,7 @@ pub(crate) mod entrances;
 pub(crate) mod founding;
 pub(crate) mod kinds;
 pub(crate) mod layouts;
+pub(crate) mod lost_voters;
 pub(crate) mod maintenance;
 pub(crate) mod minority;
 pub(crate) mod names;
@@ -97,6 +98,14 @@ impl SimulationRun {
                 Executor::change_clock(self.nodes[node].machine, |clock, _| {
                     clock.set_wall_error(error);
                 });
+            }
+            // A firewall cuts by who calls, and not by who sends.
+            ClusterFault::OneWayCut if number.is_multiple_of(2) => {
+                self.count("peer ports that were closed", 1);
+                for other in &self.nodes {
+                    self.net.close_port(id, other.id, true);
+                }
+                self.undo_later(node, FaultRepair::OpenPort(id), 4_000 * MS);
             }
             ClusterFault::OneWayCut => {
                 let other = self.nodes[self.random.usize(..self.nodes.len())].id;
@@ -526,6 +535,11 @@ impl SimulationRun {
             FaultRepair::Thaw => self.nodes[node].freeze(false),
             FaultRepair::GoOn => self.resume_machine(node),
             FaultRepair::CutOne(from, to) => self.net.cut(from, to, false),
+            FaultRepair::OpenPort(server) => {
+                for other in &self.nodes {
+                    self.net.close_port(server, other.id, false);
+                }
+            }
             FaultRepair::FastLink(slow) => self.net.set_detour(slow, 0),
             FaultRepair::Rejoin => self.net.mend(),
             FaultRepair::ReachProvider => self.provider.set_away_from(BTreeSet::new()),

@@ -219,6 +219,16 @@ impl SimManagedRedis {
         }
     }
 
+    /// Records that an operator has chosen this node's server, whatever data it has.
+    pub(super) fn record_choice(&mut self, node: NodeId) {
+        self.kept.record_request(node);
+    }
+
+    /// Returns the time of the last write acknowledged through a node's endpoint.
+    pub(super) fn last_write(&self, node: NodeId) -> Option<TrueTime> {
+        self.kept.last_write(node)
+    }
+
     pub(super) fn kill_server(&self, place: usize) {
         if let Some(at) = self.hosts[place].as_ref().and_then(|host| host.server) {
             self.servers.kill(at, false);

@@ -15,6 +15,7 @@ pub(super) enum FaultRepair {
     Thaw,
     GoOn,
     CutOne(NodeId, NodeId),
+    OpenPort(NodeId),
     Rejoin,
     FastDisk,
     FastLink(NodeId),

@@ -684,7 +684,6 @@ impl Plan {
     }
 
     /// Adds a managed Redis whose replica is several writes behind.
-    #[cfg(test)]
     pub(super) fn with_managed_redis(mut self) -> Self {
         specify(Arc::make_mut(&mut self.spec));
         let ms = Duration::from_millis;

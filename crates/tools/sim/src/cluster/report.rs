@@ -5,7 +5,9 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 149] = [
+pub(super) const COUNTED: [&str; 151] = [
+    "runs in which voters were lost",
+    "peer ports that were closed",
     "runs with a faulty minority",
     "runs beside a run without a spare",
     "runs about the caches of a name",

@@ -1,8 +1,8 @@
 //! Executes one run.
 
 use super::faults::{
-    entrances, founding, layouts, maintenance, minority, names, rehearsals, stalled_callers,
-    writers,
+    entrances, founding, layouts, lost_voters, maintenance, minority, names, rehearsals,
+    stalled_callers, writers,
 };
 use super::plan::Plan;
 use super::report::{Run, SeedReport};
@@ -78,6 +78,7 @@ impl Run {
             layouts::execute(self),
             writers::execute(self),
             minority::execute(self),
+            lost_voters::execute(self),
             rehearsals::execute(self),
             names::execute(self),
         ];

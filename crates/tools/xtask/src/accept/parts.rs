@@ -230,7 +230,7 @@ impl Part {
                 let mut command =
                     cargo(&["test", "--manifest-path", "crates/tools/models/Cargo.toml"]);
                 command.env("CARGO_TARGET_DIR", target().join("models"));
-                vec![other("every state of both models", command, 3)]
+                vec![other("every state of the models", command, 3)]
             }
             Self::Simulation => simulation(counts),
             _ => TEST_GROUPS

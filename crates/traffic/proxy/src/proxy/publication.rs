@@ -10,7 +10,7 @@ use parking_lot::MutexGuard;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use twinsite_model::{State, UpstreamName, WallTime};
+use twinsite_model::{OwnProbes, State, UpstreamName, WallTime};
 
 /// Number of unhealthy upstreams that one review checks without a change. A hung upstream is lost
 /// by time alone.
@@ -25,6 +25,9 @@ pub(super) struct ReviewQueue {
     next: usize,
     /// The upstreams whose drain was overdue at the last review.
     overdue: BTreeSet<UpstreamName>,
+    /// The state that was published last, before the correction by `own_probes`.
+    agreed: State,
+    own_probes: OwnProbes,
 }
 
 impl Proxy {
@@ -37,6 +40,21 @@ impl Proxy {
     /// their clients reconnect and rejoin their rooms.
     pub fn publish(&self, state: &State) {
         let mut reviews = self.reviews();
+        reviews.agreed = state.clone();
+        self.activate(&mut reviews);
+    }
+
+    /// Corrects the published state by this node's probes.
+    pub fn set_own_probes(&self, own_probes: &OwnProbes) {
+        let mut reviews = self.reviews();
+        if reviews.own_probes != *own_probes {
+            reviews.own_probes.clone_from(own_probes);
+            self.activate(&mut reviews);
+        }
+    }
+
+    fn activate(&self, reviews: &mut ReviewQueue) {
+        let state = &reviews.own_probes.apply_to(&reviews.agreed);
         let former = self.inner.table.load_full();
         let TableUpdate {
             table,

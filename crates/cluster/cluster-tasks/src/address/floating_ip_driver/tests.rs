@@ -88,6 +88,8 @@ enum Fault {
 /// close.
 struct FakeHost {
     fault: Fault,
+    fencing: Fencing,
+    has_guardian: Mutex<bool>,
     lease_end: BootTime,
     connections: Mutex<u32>,
     fenced_at: Mutex<Option<BootTime>>,
@@ -97,7 +99,7 @@ struct FakeHost {
 
 impl AddressProvider for FakeHost {
     fn fencing(&self) -> Fencing {
-        Fencing::KernelDeadline
+        self.fencing
     }
 
     fn hold(&self, _: Token, _: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
@@ -169,6 +171,9 @@ impl GuardianApi for FakeHost {
         until: BootTime,
         slack: Duration,
     ) -> Result<(), GuardianError> {
+        if !*self.has_guardian.lock() {
+            return Err(GuardianError::Lost);
+        }
         *self.kill_at.lock() = Some(until + slack / 2);
         Ok(())
     }
@@ -185,11 +190,11 @@ enum Fate {
     Killed { after_lease: Duration },
 }
 
-/// Stops a holder whose connections need ten seconds to close. A planned stop begins in the middle
-/// of the lease.
-async fn stop_busy_holder(why: LeaseStopReason, fault: Fault) -> Fate {
+fn start(fault: Fault, fencing: Fencing) -> (Arc<FakeHost>, Arc<FloatingIpHandle>) {
     let host = Arc::new(FakeHost {
         fault,
+        fencing,
+        has_guardian: Mutex::new(true),
         lease_end: TokioRuntime::boot_now() + TIMING.lease,
         connections: Mutex::new(10_000),
         fenced_at: Mutex::default(),
@@ -212,6 +217,13 @@ async fn stop_busy_holder(why: LeaseStopReason, fault: Fault) -> Fate {
         &Supervisor::new::<TokioRuntime>(CancellationToken::new()),
     );
 
+    (host, driver)
+}
+
+/// Stops a holder whose connections need ten seconds to close. A planned stop begins in the middle
+/// of the lease.
+async fn stop_busy_holder(why: LeaseStopReason, fault: Fault) -> Fate {
+    let (host, driver) = start(fault, Fencing::KernelDeadline);
     driver.hold(token(1), host.lease_end);
     match why {
         LeaseStopReason::Planned => sleep(TIMING.lease / 2).await,
@@ -275,4 +287,20 @@ async fn a_fenced_holder_that_closes_nothing_is_killed() {
             after_lease: CLOSE_STALL_MAX + TIMING.slack / 2
         }
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_routed_address_outlasts_a_slow_restart_of_the_guardian() {
+    for (fencing, given_up) in [
+        (Fencing::RoutedToOne, None),
+        (Fencing::KernelDeadline, Some(token(1))),
+    ] {
+        let (host, driver) = start(Fault::None, fencing);
+        for _ in 0..8 {
+            driver.hold(token(1), TokioRuntime::boot_now() + TIMING.lease);
+            sleep(TIMING.lease / 4).await;
+            *host.has_guardian.lock() = false;
+        }
+        assert_eq!(*driver.failed().borrow(), given_up, "{fencing:?}");
+    }
 }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::ProviderFuture;
 use twinsite_model::spec::{HumanDuration, ProviderKind};
-use twinsite_model::{Command, Fence, Format, OperationKind, Reason, Token};
+use twinsite_model::{Command, Fence, OperationKind, Reason, Token};
 use twinsite_providers::Routing;
 use twinsite_test_support::until;
 

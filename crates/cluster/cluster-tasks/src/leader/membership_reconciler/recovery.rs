@@ -4,6 +4,7 @@
 //! outrank all earlier ones.
 
 use super::{MembershipReconciler, ReconcileError};
+use crate::leader::recovery::long_lease_commands;
 use crate::leader::recovery::pending_recovery;
 use crate::runtime::NodeRuntime;
 use twinsite_controller::{OperatorAction, OperatorRequest};
@@ -18,6 +19,12 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         let note = self.bootstrap_input.recovery.as_ref();
         let pending = pending_recovery(note, self.raft.generation(), &self.raft.state());
         if let Some((generation, statement)) = pending.generation {
+            // The controller decides nothing before the raise, so these come first.
+            let note = note.filter(|note| note.generation == generation);
+            for command in long_lease_commands(note, self.me, &self.raft.state()) {
+                self.propose(command).await?;
+            }
+
             self.propose(Command::RaiseGeneration {
                 generation,
                 statement: statement.clone(),

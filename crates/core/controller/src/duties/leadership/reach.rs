@@ -1,11 +1,32 @@
-//! Transfers to a voter that reaches an owner or a standby which the leader does not reach.
+//! Transfers to a voter that reaches an owner or a standby which the leader does not reach, or
+//! that the other voters can call.
 
 use super::{Transfer, can_take_over, leader_cost};
 use crate::evidence::grade::{self, Evidence};
 use crate::evidence::view::View;
-use crate::evidence::{links, partial_partition};
+use crate::evidence::{callers, links, partial_partition};
 use twinsite_model::NodeId;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+
+/// Returns a transfer to a voter that cannot call this leader, if no majority can. Such a voter sends
+/// no report, so nothing more is known of it than that it answers.
+pub(super) fn to_locked_out_voter(view: &View<'_>) -> Option<Transfer> {
+    if !callers::is_leader_uncallable(view) {
+        return None;
+    }
+
+    let voters = callers::proven_locked_out(view).filter_map(|voter| view.node(voter));
+    let best = voters.min_by_key(|voter| leader_cost(view, voter))?;
+    let leader = view.node(view.leader)?;
+    Some(Transfer {
+        to: best.id,
+        why: format!(
+            "{} steps down: no majority reaches its peer port {}",
+            leader.name, leader.peer
+        ),
+        is_urgent: true,
+    })
+}
 
 /// Returns a transfer to a voter that has a sound link to an owner, while the leader has none. The
 /// successor reaches more owners than the leader, so these transfers cannot go in circles.

@@ -3,6 +3,7 @@
 
 use crate::evidence::grade::{Evidence, Grade};
 use std::collections::{BTreeMap, BTreeSet};
+use twinsite_model::SiteName;
 use twinsite_model::{BootTime, FloatingIpName, NodeId, OperationId, ProviderCallId, Token};
 
 /// The leader's memory about the owners and candidates of the addresses.
@@ -22,6 +23,8 @@ pub(crate) struct PlacementMemory {
     pub(crate) names: BTreeMap<FloatingIpName, NameHistory>,
     /// The addresses that their owners should announce again.
     pub(crate) unreached: BTreeSet<FloatingIpName>,
+    /// The sites that every quorum needs, each with the time since which it does.
+    pub(crate) needed_sites: BTreeMap<SiteName, BootTime>,
     /// Last time at which the Redis of the meeting servers was seen to be down.
     pub(crate) redis_down_at: Option<BootTime>,
     /// Addresses whose old owner an operator attested to be powered off, with the operation.
@@ -34,6 +37,14 @@ pub(crate) struct PlacementMemory {
 }
 
 impl PlacementMemory {
+    /// Records the sites that every quorum needs now.
+    pub(crate) fn record_needed_sites(&mut self, now: BootTime, sites: BTreeSet<SiteName>) {
+        self.needed_sites.retain(|site, _| sites.contains(site));
+        for site in sites {
+            self.needed_sites.entry(site).or_insert(now);
+        }
+    }
+
     /// Records a notice for an address. Returns whether it differs from the last one.
     pub(crate) fn record_notice(&mut self, ip: &FloatingIpName, what: String) -> bool {
         if self.last_notices.get(ip) == Some(&what) {

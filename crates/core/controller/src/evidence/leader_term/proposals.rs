@@ -54,6 +54,8 @@ pub(crate) enum Subject {
     Trial,
     /// The end of the leases of earlier specifications.
     LongerLeases,
+    /// The grants and ends of long leases.
+    LongLeases,
     /// The storage format.
     Format,
     /// Rooms of the embedded store.

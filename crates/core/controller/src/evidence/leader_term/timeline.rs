@@ -2,6 +2,7 @@
 //! because only the leader's own clock can measure a duration safely.
 
 use std::collections::BTreeMap;
+use twinsite_model::LongLeaseEnding;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
     BootTime, FloatingIpName, OperationId, ProviderCallId, Revision, RouteName, State, Step,
@@ -21,6 +22,10 @@ pub(crate) struct StateTimeline {
     redis: (RedisSwitchProgress, BootTime),
     /// The choice of each route's writer.
     writers: BTreeMap<RouteName, (Revision, BootTime)>,
+    /// The countdown of each long lease; `None` for a standing one.
+    long_leases: BTreeMap<FloatingIpName, (Option<LongLeaseEnding>, BootTime)>,
+    /// Time at which the last long lease of each address left the state.
+    ended_long_leases: BTreeMap<FloatingIpName, BootTime>,
     removed_node_count: usize,
     /// Time at which this leader last saw that a node was removed.
     pub(crate) last_removal: Option<BootTime>,
@@ -51,6 +56,8 @@ impl StateTimeline {
             provider_calls: BTreeMap::new(),
             redis: (RedisSwitchProgress::default(), now),
             writers: BTreeMap::new(),
+            long_leases: BTreeMap::new(),
+            ended_long_leases: BTreeMap::new(),
             removed_node_count: 0,
             last_removal: None,
             revisions: [(now, Revision(0)); 2],
@@ -94,6 +101,39 @@ impl StateTimeline {
                 .entry(route.clone())
                 .or_insert((writer.chosen, now));
         }
+    }
+
+    pub(super) fn observe_long_leases(&mut self, now: BootTime, state: &State) {
+        let is_gone = |ip: &FloatingIpName, _: &mut _| !state.long_leases.contains_key(ip);
+        for (ip, _) in self.long_leases.extract_if(.., is_gone) {
+            self.ended_long_leases.insert(ip, now);
+        }
+
+        for (ip, lease) in &state.long_leases {
+            let known = self.long_leases.get(ip).map(|(ending, _)| *ending);
+            if known != Some(lease.ending) {
+                self.long_leases.insert(ip.clone(), (lease.ending, now));
+            }
+        }
+    }
+
+    /// Returns the time at which this leader first saw this value of a countdown.
+    pub(crate) fn countdown_seen(
+        &self,
+        ip: &FloatingIpName,
+        ending: LongLeaseEnding,
+    ) -> Option<BootTime> {
+        let (known, at) = self.long_leases.get(ip)?;
+        (*known == Some(ending)).then_some(*at)
+    }
+
+    /// Returns the time at which this leader saw the last long lease of an address leave the state.
+    pub(crate) fn long_lease_ended_at(&self, ip: &FloatingIpName) -> Option<BootTime> {
+        self.ended_long_leases.get(ip).copied()
+    }
+
+    pub(crate) fn addresses_with_ended_long_lease(&self) -> impl Iterator<Item = &FloatingIpName> {
+        self.ended_long_leases.keys()
     }
 
     /// Returns the time at which this leader first saw the choice of a writer that is not active.

@@ -248,10 +248,12 @@ fn concerns(
         Cause::NoFailover(_)
         | Cause::Withdrawn(_)
         | Cause::Stopped { .. }
+        | Cause::ClosedPort { .. }
         | Cause::OldFormat(_)
         | Cause::Paused
         | Cause::Cached { .. }
         | Cause::Unstarted(_)
+        | Cause::LongLease { .. }
         | Cause::Vacant(_) => false,
     }
 }

@@ -1,6 +1,8 @@
 //! Everything that is wrong now, in the order in which one fact can explain another.
 
 use crate::evidence::grade::{self, Evidence};
+use crate::evidence::links;
+use crate::evidence::long_leases;
 use crate::evidence::service::{self, Failure, Service};
 use crate::evidence::view::View;
 use crate::feedback::notice::{Alarm, Drift, Obstacle};
@@ -17,6 +19,10 @@ pub(super) enum Symptom {
     Paused,
     /// These nodes are silent: the leader gets no reports from them.
     Missing(Vec<NodeId>),
+    /// This voter runs, but its peer port admits no call from some others.
+    Closed(NodeId),
+    /// A successor waits for the long lease of this address.
+    LongLease(FloatingIpName),
     /// This node has stopped, for the given reason.
     Stopped(NodeId, String),
     NoCertificate,
@@ -45,10 +51,14 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
         );
         let nodes = view.spec.nodes.iter().map(|node| node.id);
         let fatal_fault = |node| view.leader_term.reports.fatal_fault(node);
+        let is_closed = |node: &NodeId| !links::closed_to(view, *node).is_empty();
+        let voters = view.voters().map(|voter| voter.id);
+        found.extend(voters.filter(is_closed).map(Symptom::Closed));
+
         let missing: Vec<_> = nodes
             .clone()
             .filter(|node| *node != me && view.contact(*node).is_silent())
-            .filter(|node| fatal_fault(*node).is_none())
+            .filter(|node| fatal_fault(*node).is_none() && !is_closed(node))
             .collect();
         if !missing.is_empty() {
             found.push(Symptom::Missing(missing));
@@ -62,6 +72,9 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     if view.state.pause.is_some() {
         found.push(Symptom::Paused);
     }
+    let leased = view.state.long_leases.keys();
+    let awaited = leased.filter(|ip| long_leases::of_silent_holder(view, ip).is_some());
+    found.extend(awaited.cloned().map(Symptom::LongLease));
     if certificates::are_missing(view) {
         found.push(Symptom::NoCertificate);
     }
@@ -128,12 +141,13 @@ impl Symptom {
     fn rank(&self) -> u8 {
         match self {
             Self::Paused
+            | Self::LongLease(_)
             | Self::Alarm(Alarm::NotServed {
                 obstacle: Obstacle::Policy,
                 ..
             }) => 0,
             Self::Alarm(Alarm::ProviderUnable { .. }) => 1,
-            Self::Missing(_) | Self::Stopped(..) => 2,
+            Self::Missing(_) | Self::Closed(_) | Self::Stopped(..) => 2,
             Self::Alarm(Alarm::RedisMissing | Alarm::AddressConflict { .. })
             | Self::NoCertificate => 3,
             Self::Unhealthy(_)

@@ -1,13 +1,14 @@
 //! What follows from a lost quorum for each address, as far as one node can tell.
 //!
 //! Only a quorum renews a lease. A routed address needs no lease, and by default is served without
-//! a quorum.
+//! a quorum. But only under a long lease do its Redis and new rooms work too.
 
 use super::{ProblemText, address, list, runbooks};
 use crate::report::OutsideView;
 use std::collections::{BTreeMap, BTreeSet};
-use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{FloatingIpName, NodeId, State};
+use std::time::Duration;
+use twinsite_model::spec::{FloatingIpSpec, RouteSpec};
+use twinsite_model::{FloatingIpName, LONG_LEASE, NodeId, State};
 
 /// The observations of a node that knows of no quorum.
 #[derive(Debug, Clone)]
@@ -20,6 +21,10 @@ pub struct QuorumLoss {
     pub probes: BTreeMap<FloatingIpName, OutsideView>,
     /// Whether the probes are newer than the end of every lease that the last known quorum gave.
     pub have_leases_ended: bool,
+    /// The time since this node last knew of a quorum.
+    pub quorum_age: Option<Duration>,
+    /// The addresses that this node serves under a long lease, each with the time that is left.
+    pub long_leases: BTreeMap<FloatingIpName, Duration>,
 }
 
 /// A lost quorum for people.
@@ -47,11 +52,17 @@ enum Fate {
     Frozen(NodeId),
     /// The given node serves with a lease.
     Leased(NodeId),
+    /// The owner serves under a long lease, of which this much is left.
+    LongLease(NodeId, Option<Duration>),
 }
 
 impl QuorumLoss {
     fn fate(&self, state: &State, ip: &FloatingIpSpec) -> Fate {
         let owner = state.owner(&ip.name).map(|owner| owner.node);
+        if let Some(fate) = self.under_long_lease(state, ip) {
+            return fate;
+        }
+
         match (self.probes.get(&ip.name), owner) {
             (Some(OutsideView::Answered { node, .. }), _) if ip.serves_without_quorum() => {
                 Fate::Frozen(*node)
@@ -68,6 +79,27 @@ impl QuorumLoss {
             (None, Some(owner)) if ip.serves_without_quorum() => Fate::Frozen(owner),
             (Some(OutsideView::Silent { .. }) | None, _) => Fate::Down,
         }
+    }
+
+    /// The owner knows the rest of its long lease. Another node estimates it, if the owner responds.
+    fn under_long_lease(&self, state: &State, ip: &FloatingIpSpec) -> Option<Fate> {
+        let owner = state.owner(&ip.name)?.node;
+        if owner == self.me {
+            return Some(Fate::LongLease(
+                owner,
+                Some(*self.long_leases.get(&ip.name)?),
+            ));
+        }
+
+        let lease = state.long_leases.get(&ip.name)?;
+        let responds = match self.probes.get(&ip.name) {
+            Some(OutsideView::Answered { node, .. }) => *node == owner,
+            Some(OutsideView::Silent { .. }) => false,
+            None => self.heard.contains(&owner),
+        };
+        let left = self.quorum_age.map(|age| LONG_LEASE.saturating_sub(age));
+        let may_hold = lease.ending.is_none() && left != Some(Duration::ZERO);
+        (responds && may_hold).then_some(Fate::LongLease(owner, left))
     }
 
     /// Words the lost quorum. Normally the leader judges which addresses are served. Without a
@@ -101,9 +133,20 @@ impl QuorumLoss {
                 )),
                 Fate::Ending => Some(format!("{ip} stops when its owner's lease ends")),
                 Fate::Frozen(node) => Some(format!(
-                    "{} still serves {ip}, and no node can take over",
-                    name(*node)
+                    "{} still serves {ip}, {}",
+                    name(*node),
+                    limits_without_lease(state)
                 )),
+                Fate::LongLease(node, left) => {
+                    let minutes = left.map_or_else(
+                        || format!("less than {}", LONG_LEASE.as_secs() / 60),
+                        |left| (left.as_secs() / 60).to_string(),
+                    );
+                    Some(format!(
+                        "{} serves {ip} for {minutes} more minutes",
+                        name(*node)
+                    ))
+                }
                 Fate::Leased(node) => Some(format!("{} still serves {ip}", name(*node))),
             })
             .take(super::ITEMS_MAX)
@@ -155,8 +198,15 @@ impl QuorumLoss {
             consequences.push("A full disk or a slow link can keep a voter from voting".to_owned());
         }
 
+        let has_long_lease = fates
+            .iter()
+            .any(|(_, fate)| matches!(fate, Fate::LongLease(..)));
         let remedy = if missing.is_empty() {
             "`journalctl -u twinsite-node` on their hosts shows the cause."
+        } else if has_long_lease {
+            "Before then, start one of them or repair its network, and do not restart the owner's \
+             node. Only if they are lost permanently, run `twinsite recover --attest-power-off` on \
+             the owner."
         } else {
             "Start them with `systemctl start twinsite-node`, or repair their network. \
              Only if they are lost permanently, run `twinsite recover` on a survivor."
@@ -179,5 +229,18 @@ impl QuorumLoss {
             unserved,
             is_only_cut_off,
         }
+    }
+}
+
+/// Words what an owner lacks that serves without any lease.
+fn limits_without_lease(state: &State) -> &'static str {
+    let spec = state.spec.as_deref();
+    let has_redis = spec.is_some_and(|spec| !spec.redis.servers.is_empty());
+    let has_rooms = spec.is_some_and(|spec| spec.routes.iter().any(RouteSpec::has_rooms));
+    match (has_redis, has_rooms) {
+        (true, true) => "but logins and new rooms fail",
+        (true, false) => "but its Redis refuses all commands",
+        (false, true) => "but new rooms fail",
+        (false, false) => "and no node can take over",
     }
 }

@@ -19,8 +19,12 @@ pub(super) fn of(problem: &Problem) -> String {
     named(match &problem.cause {
         Cause::OldFormat(_) => return "docs/guides/upgrade.md#from-an-older-version".to_owned(),
         Cause::NoFailover(_) => "no-standby",
+        Cause::LongLease { .. } => return "docs/guides/recovery.md#a-successor-waits".to_owned(),
         Cause::Paused => "paused",
-        Cause::Missing { .. } | Cause::Stopped { .. } | Cause::Withdrawn(_) => "redundancy-lost",
+        Cause::Missing { .. }
+        | Cause::Stopped { .. }
+        | Cause::ClosedPort { .. }
+        | Cause::Withdrawn(_) => "redundancy-lost",
         Cause::Provider { .. } => "provider-unable",
         Cause::NoCertificate { .. } => "certificate-not-renewed",
         Cause::Upstreams { .. } if !problem.down_routes.is_empty() => "route-down",

@@ -170,3 +170,50 @@ fn a_leader_hands_over_to_reach_the_only_standby_that_could_serve() {
     cluster.network.without_upstreams.insert(GRA_1);
     assert_eq!(target_within(&mut cluster, 2 * SECOND), Some(GRA_1));
 }
+
+#[test]
+fn a_leader_that_no_majority_can_call_hands_over_and_moves_nothing() {
+    for provider in [None, Some(ProviderKind::Ovh)] {
+        let mut cluster = led_by(SBG_1, provider);
+        cluster.silent.extend([GRA_1, WITNESS]);
+        cluster.adjust_report = |report| {
+            for peer in [GRA_1, WITNESS] {
+                report.links.entry(peer).or_default().answered_age = Some(Duration::ZERO);
+            }
+        };
+
+        let before_the_lease_ends = cluster.core.state.spec.as_ref().unwrap().timing().lease;
+        let target = target_within(&mut cluster, before_the_lease_ends.mul_f64(0.9));
+        assert_eq!(target, Some(WITNESS));
+
+        cluster.run(60 * SECOND);
+        assert_eq!(cluster.owner_node(), Some(GRA_1));
+        assert!(!cluster.owner().unwrap().revoked);
+    }
+}
+
+#[test]
+fn a_voter_with_a_closed_port_is_named_and_gets_no_leadership() {
+    for does_report in [true, false] {
+        let mut cluster = led_by(WITNESS, None);
+        cluster.silent.extend((!does_report).then_some(SBG_1));
+        cluster.adjust_report = |report| {
+            if report.node != SBG_1 {
+                report.links.entry(SBG_1).or_default().is_closed = true;
+            }
+        };
+        assert_eq!(target_within(&mut cluster, 60 * SECOND), None);
+
+        let state = &cluster.core.state;
+        let now = twinsite_model::BootTime(cluster.now);
+        let summary = cluster
+            .core
+            .leader
+            .summary(now, cluster.wall(), state)
+            .unwrap();
+        let text = summary.problem_text(state, &summary.problems[0]);
+        let port = state.spec.as_ref().unwrap().node(SBG_1).unwrap().peer;
+        let expected = format!("sbg-1 runs, but its peer port {port} is closed to gra-1");
+        assert!(text.title.starts_with(&expected), "{text:?}");
+    }
+}

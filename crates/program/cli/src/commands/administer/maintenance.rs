@@ -65,7 +65,7 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
         }
 
         if load == HostLoad::Carries(0) {
-            warn_of_unknown_media(&client).await;
+            warn_of_reboot(&client, name, node).await;
         }
         if is_final {
             return Ok(if load == HostLoad::Carries(0) {
@@ -78,14 +78,29 @@ pub(crate) async fn wait(arguments: &WaitArguments) -> Result<Exit, CliError> {
     }
 }
 
-async fn warn_of_unknown_media(client: &Client) {
-    let state = client.state().await.unwrap_or_default().state;
+/// Says what the reboot of a free host would still cost.
+async fn warn_of_reboot(client: &Client, name: &impl std::fmt::Display, node: u64) {
+    let v1::GetStateResponse { state, health, .. } = client.state().await.unwrap_or_default();
+    if health.is_some_and(|health| is_needed_for_quorum(&health, node)) {
+        anstream::eprintln!(
+            "warning: the quorum needs {name}. While it is off, no failover is possible, logins \
+             through the managed Redis and new rooms fail, and an address on a shared network is \
+             not served. First repair the voters that `twinsite status` names"
+        );
+    }
+
     let state = state.unwrap_or_default();
     if let Ok(spec) = stored_spec(&state.spec_json)
         && let Some(warning) = media_nodes::unknown_use(&spec, &state.upstreams)
     {
         anstream::eprintln!("warning: {warning}");
     }
+}
+
+fn is_needed_for_quorum(health: &v1::ClusterHealth, node: u64) -> bool {
+    let mut members = health.members.iter();
+    let votes = members.any(|member| member.id == node && member.votes);
+    votes && health.tolerated_failures() == 0
 }
 
 /// The work that a reboot of a host would interrupt.

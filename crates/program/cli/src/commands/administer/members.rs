@@ -122,6 +122,16 @@ pub(crate) async fn members(command: &MembersCommand) -> Result<Exit, CliError> 
         MembersCommand::Remove(arguments) => remove(arguments).await,
         MembersCommand::Replace(arguments) => replace(arguments).await,
         MembersCommand::Wait(arguments) => super::maintenance::wait(arguments).await,
+        MembersCommand::AttestPowerOff(arguments) => {
+            let client = connect(&arguments.client)?;
+            let revision = client.attest_power_off(&arguments.nodes).await?;
+            if arguments.client.json {
+                output::json(&json!({ "revision": revision.0 }))?;
+            } else {
+                output::line("the long lease has ended; `twinsite status` shows the takeover")?;
+            }
+            Ok(Exit::Done)
+        }
         MembersCommand::Lead(arguments) => {
             let client = connect(&arguments.client)?;
             let node = node_id(&client, &arguments.node).await?;

@@ -81,6 +81,14 @@ pub(crate) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
             ))?;
         }
 
+        if !attested {
+            output::line(
+                "A lost node may still serve under a long lease, so this node serves only after 15 \
+                 minutes. If the lost hosts are powered off, `twinsite status` shows the command \
+                 that ends the wait.",
+            )?;
+        }
+
         output::line(
             "Start it now. Nodes of the older generation stop when they learn of the new one: \
              bring each host back with `twinsite members replace NAME` and an empty data \

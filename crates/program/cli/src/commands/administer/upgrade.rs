@@ -56,6 +56,6 @@ fn older_nodes(nodes: &[v1::NodeState]) -> Option<String> {
         .collect();
     (!older.is_empty()).then(|| {
         let older = older.join(", ");
-        format!("{older}; first install the new package on every host, with `twinsite deploy`")
+        format!("{older}; first install the new package on every host, with `twinsite deploy`, or `twinsite members remove` a host that is lost")
     })
 }

@@ -207,6 +207,20 @@ impl<'a> Cluster<'a> {
 
         self.wait_for(FOLLOW_MAX, Snapshot::running_move)
     }
+
+    /// Returns an address to a node that has just started. The cluster refuses the move until that
+    /// node has probed its upstreams, so a refusal is repeated for a while.
+    pub(super) fn move_back(&self, ip: &str, node: &NodeSpec) -> Result<(), String> {
+        let began = Instant::now();
+        loop {
+            match self.switch_over(ip, Some(node)) {
+                Ok(moved) if moved.owned_by(node).contains(&ip) => return Ok(()),
+                Ok(_) => return Err("the move has failed".to_owned()),
+                Err(why) if began.elapsed() >= SETTLE_TIMEOUT => return Err(why),
+                Err(_) => std::thread::sleep(POLL_INTERVAL),
+            }
+        }
+    }
 }
 
 /// Whether an error means that no founded cluster of this folder responds.

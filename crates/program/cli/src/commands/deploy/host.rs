@@ -204,9 +204,13 @@ impl Host<'_> {
         for ip in owned {
             if !after.owned_by(node).contains(&ip) {
                 self.show(&format!("moving {ip} back"));
-                if let Err(why) = cluster.switch_over(ip, Some(node)) {
-                    self.show(&why);
-                }
+                cluster.move_back(ip, node).map_err(|why| {
+                    format!(
+                        "the node is updated, but {ip} has not returned to it ({why}); run \
+                         `twinsite switchover --ip {ip} --to {}`, and deploy again",
+                        node.name
+                    )
+                })?;
             }
         }
         Ok(())

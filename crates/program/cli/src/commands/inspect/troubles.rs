@@ -69,6 +69,8 @@ fn a_lost_quorum() {
         heard: [WITNESS].into(),
         probes: [("public".parse().unwrap(), silent)].into(),
         have_leases_ended: true,
+        quorum_age: None,
+        long_leases: [].into(),
     };
 
     let loss = loss.text(&cluster.core.state);

@@ -95,11 +95,31 @@ The leader is the node that makes the cluster's decisions. This command moves no
 
 The exit code is 1 if the node owns a floating IP, or if the time is up.")]
     Wait(WaitArguments),
+    /// Confirm that silent hosts are powered off, so that a successor need not wait for their long
+    /// lease
+    #[command(after_help = "Examples:
+  twinsite members attest-power-off gra-1
+
+`twinsite status` prints this command while a successor waits. First switch the host off, for
+example in the hoster's console. If the host still runs, two hosts may answer for one address, and
+two Redis servers may accept writes.")]
+    AttestPowerOff(AttestArguments),
+}
+
+/// `members attest-power-off`.
+#[derive(Debug, Args)]
+pub struct AttestArguments {
+    /// The nodes whose hosts are powered off
+    #[arg(value_name = "NODE", required = true)]
+    pub nodes: Vec<String>,
+    #[command(flatten)]
+    pub client: ClientArguments,
 }
 
 impl MembersCommand {
     pub(crate) fn client(&self) -> &ClientArguments {
         match self {
+            Self::AttestPowerOff(arguments) => &arguments.client,
             Self::List(arguments) => &arguments.client,
             Self::Add(arguments) => &arguments.client,
             Self::Remove(arguments) => &arguments.client,

@@ -78,8 +78,8 @@ impl GuardianHandle {
                 .await;
             if reconnected.is_err() {
                 // This task releases nothing itself. `holding` fails without a guardian, and its
-                // caller gives up the address if that failure lasts.
-                tracing::error!("guardian still missing; releasing floating IPs");
+                // caller gives up an address on a shared network if that failure lasts.
+                tracing::error!("guardian still missing; node takes no further floating IP");
                 set_unfit(true);
                 reconnected = self
                     .reconnect(&data, incarnation, lost_at + timeouts.alive)
@@ -131,13 +131,10 @@ impl GuardianHandle {
         until: BootTime,
         slack: Duration,
     ) -> Result<(), GuardianError> {
+        // A routed address is held on without a guardian, so the next one must get this deadline.
         let mut held = self.held();
-        self.0
-            .client
-            .load()
-            .holding(holding.clone(), until, slack)?;
-        held.insert(holding.ip.clone(), (holding, until, slack));
-        Ok(())
+        held.insert(holding.ip.clone(), (holding.clone(), until, slack));
+        self.0.client.load().holding(holding, until, slack)
     }
 
     /// Reports that an address was released.

@@ -359,6 +359,7 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
         | OperatorRefusal::NoSpare(_)
         | OperatorRefusal::CannotRehearse(_)
         | OperatorRefusal::NotRecovered
+        | OperatorRefusal::NoLongLease
         | OperatorRefusal::AttestedNodeHeard(_) => ErrorReason::Refused,
     }
 }

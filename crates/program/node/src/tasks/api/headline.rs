@@ -65,6 +65,11 @@ pub(crate) fn quorum_loss(shared: &NodeShared, state: &State) -> QuorumLossText 
         voters,
         heard: node.reachable_nodes(),
         probes: probes.collect(),
+        quorum_age: node.quorum.age::<TokioRuntime>(),
+        long_leases: node
+            .quorum
+            .long_leases
+            .time_left(TokioRuntime::boot_now(), &timing(&node.raft)),
         have_leases_ended: node
             .quorum
             .age::<TokioRuntime>()

@@ -3,6 +3,7 @@
 //! upstreams are gone or hung.
 
 use super::busy_upstreams::Doubts;
+use super::own_probes::ProbeComparison;
 use super::silent_sites::SilentSites;
 use crate::tasks::shared::NodeShared;
 use std::collections::BTreeMap;
@@ -38,6 +39,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
 
     let mut reviewed = HealthStatuses::new();
     let mut doubts = Doubts::default();
+    let mut comparison = ProbeComparison::default();
 
     loop {
         record_task_progress();
@@ -60,6 +62,7 @@ pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
                 doubts.update(&proxy, &before, &reviewed);
                 doubts.read_acknowledgements(&proxy, &probes);
 
+                comparison.update(&proxy, &shared, &before, &reviewed);
                 close_tunnels_of_lost_upstreams(&proxy, &before, &reviewed);
                 proxy.review_drains(trusted_time(&shared));
             }

@@ -27,7 +27,7 @@ pub(crate) enum ClusterFault {
     Drift,
     /// A wall clock is set wrong, or corrected.
     WallClock,
-    /// The link between two nodes is cut in one direction.
+    /// The link between two nodes is cut in one direction, or one node's peer port is closed.
     OneWayCut,
     /// One node is cut off from all the others.
     Isolation,

@@ -25,8 +25,8 @@ use twinsite_model::{DisabledRule, FloatingIpName, Profile};
 
 /// The IDs of one node at each site and the witness, and those of two nodes at each site and the
 /// witness. The first node gets the address.
-const THREE_VOTERS: &[u64] = &[1, 3, 5];
-const FIVE_VOTERS: &[u64] = &[1, 2, 3, 4, 5];
+pub(super) const THREE_VOTERS: &[u64] = &[1, 3, 5];
+pub(super) const FIVE_VOTERS: &[u64] = &[1, 2, 3, 4, 5];
 
 /// One seed in this many has such a run.
 const SEEDS_PER_RUN: u64 = 2;
@@ -40,6 +40,8 @@ const FIRST_MEASUREMENTS: TrueTime = 5_000 * MS;
 enum Impairment {
     /// The messages from this node to that one are lost.
     CutTo(usize),
+    /// The peer port of this node admits no call from that one.
+    ClosedTo(usize),
     PowerLoss,
     Frozen,
     FullDisk,
@@ -97,12 +99,17 @@ impl Case {
 
     /// Returns the case that shows a seeded bug, if the bug needs one.
     fn exposing(bug: SeededBug) -> Option<Self> {
-        use Impairment::CutTo;
+        use Impairment::{ClosedTo, CutTo};
 
         match bug {
             // The leader hears no voter, so it cannot hand over to one either.
             SeededBug::Rule(DisabledRule::LeaderWithoutQuorumSpeaks) => Some(Self {
                 impairments: vec![(0, CutTo(1)), (2, CutTo(1))],
+                ..Self::healthy(THREE_VOTERS)
+            }),
+            SeededBug::Rule(DisabledRule::UncallableLeaderStays) => Some(Self {
+                is_routed: true,
+                impairments: vec![(1, ClosedTo(0)), (1, ClosedTo(2))],
                 ..Self::healthy(THREE_VOTERS)
             }),
             SeededBug::Rule(DisabledRule::OwnerBehindBridgeReplaced) => Some(Self {
@@ -160,13 +167,21 @@ impl Case {
         let heartbeats = |most: f64, random: &mut fastrand::Rng| {
             heartbeat.mul_f64(1.0 + random.f64() * (most - 1.0))
         };
-        let impairment = match random.u32(..12) {
+        let impairment = match random.u32(..14) {
             0 => Impairment::PowerLoss,
             1 => Impairment::Frozen,
             2 => Impairment::FullDisk,
             3..5 => Impairment::SlowDisk(heartbeats(12.0, random)),
             5..7 => Impairment::SlowLinks(heartbeats(4.0, random)),
             7..9 => Impairment::LossyLinks(random.u32(50..=700)),
+            12.. => {
+                let is_closed_to_all = random.bool();
+                let callers = (0..voters).filter(|other| *other != node);
+                return callers
+                    .filter(|_| is_closed_to_all || random.bool())
+                    .map(|caller| (node, Impairment::ClosedTo(caller)))
+                    .collect();
+            }
             _ => {
                 let links = (0..voters).flat_map(|other| [(node, other), (other, node)]);
                 let cut = links.filter(|(from, to)| from != to && random.u32(..3) == 0);
@@ -195,6 +210,7 @@ impl Case {
                 cluster.impair_node(*node, *impairment);
             }
 
+            cluster.hide_upstreams_beyond_cuts();
             cluster.watch_owner(&ip);
             if let Some(owner) = cluster.reached_node(&ip)
                 && cluster.liveness.has_sound_majority_without(owner)
@@ -262,6 +278,7 @@ impl SimulationRun {
         let id = self.nodes[node].id;
         match impairment {
             Impairment::CutTo(other) => self.net.cut(id, self.nodes[other].id, true),
+            Impairment::ClosedTo(other) => self.net.close_port(id, self.nodes[other].id, true),
             Impairment::PowerLoss => self.power_loss(node),
             Impairment::Frozen => self.inject_fault_at(node, 1, ClusterFault::Freeze),
             Impairment::FullDisk => self.inject_fault_at(node, 1, ClusterFault::FullDisk),
@@ -300,6 +317,9 @@ impl SimulationRun {
         if let Some(harm) = self.harm_since(ip, began) {
             let detail = format!("{ip} {harm}, although its owner was in a sound majority");
             self.oracle.report(Rule::NoHarm, Executor::now(), detail);
+        }
+        if let Some(owner) = owner.filter(|it| self.reached_node(ip) == Some(*it)) {
+            self.check_service(owner);
         }
     }
 
@@ -402,6 +422,21 @@ mod tests {
                 ..Case::healthy(THREE_VOTERS)
             };
             assert_eq!(disconnections(&case), 0, "{impairment:?}");
+        }
+    }
+
+    #[test]
+    fn a_firewall_at_the_leader_disconnects_no_client() {
+        for leader in [1, 2] {
+            let callers = (0..3).filter(|caller| *caller != leader);
+            let case = Case {
+                leader,
+                impairments: callers
+                    .map(|it| (leader, Impairment::ClosedTo(it)))
+                    .collect(),
+                ..Case::healthy(THREE_VOTERS)
+            };
+            assert_eq!(disconnections(&case), 0, "{case:?}");
         }
     }
 

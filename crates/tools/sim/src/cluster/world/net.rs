@@ -18,6 +18,7 @@ use twinsite_consensus::{
 };
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_membership::MembershipCheck;
+use twinsite_model::Revision;
 use twinsite_model::{ApplyResult, Credential, Exclusion, NodeId, Proposal};
 use twinsite_rooms::Sessions;
 
@@ -49,6 +50,9 @@ struct Links {
     network_conditions: NetworkConditions,
     /// The cut links, as (sender, receiver) pairs.
     cut: BTreeSet<(NodeId, NodeId)>,
+    /// The calls that a firewall or NAT drops, as (client, server) pairs. The opposite calls pass, and
+    /// so do their responses.
+    closed: BTreeSet<(NodeId, NodeId)>,
     nodes: BTreeMap<NodeId, (ProcessId, Arc<MessageHandlers>)>,
     random: fastrand::Rng,
     /// Notified when the network is healed: connections with lost messages break then.
@@ -172,6 +176,7 @@ impl Net {
         let links = Links {
             network_conditions,
             cut: BTreeSet::new(),
+            closed: BTreeSet::new(),
             nodes: BTreeMap::new(),
             random,
             healed,
@@ -275,6 +280,9 @@ impl Net {
             return false;
         }
         let links = self.links();
+        if links.closed.contains(&(one, other)) || links.closed.contains(&(other, one)) {
+            return false;
+        }
         let one_way = links.network_conditions.delay_max + links.detour(one, other);
         2 * one_way <= round_trip && links.loss(one, other) <= lost
     }
@@ -286,6 +294,16 @@ impl Net {
             cuts.insert((from, to));
         } else {
             cuts.remove(&(from, to));
+        }
+    }
+
+    /// Closes or opens the peer port of a server for a client.
+    pub(crate) fn close_port(&self, server: NodeId, client: NodeId, is_closed: bool) {
+        let mut links = self.links();
+        if is_closed && server != client {
+            links.closed.insert((client, server));
+        } else {
+            links.closed.remove(&(client, server));
         }
     }
 
@@ -324,6 +342,7 @@ impl Net {
     pub(crate) fn mend(&self) {
         let mut links = self.links();
         links.cut.clear();
+        links.closed.clear();
         links.healed.notify_waiters();
     }
 
@@ -331,6 +350,7 @@ impl Net {
     pub(crate) fn heal(&self) {
         let mut links = self.links();
         links.cut.clear();
+        links.closed.clear();
         links.network_conditions.delay_max = links
             .network_conditions
             .delay_max
@@ -375,7 +395,9 @@ impl Net {
         // If the request is duplicated, the first response counts.
         let answer = Arc::new(Mutex::new(Some(answer)));
         let stream = self.links().stream(from, to, lane);
-        for way in self.links().draw_delays_on(stream, from, to) {
+        let is_closed = self.links().closed.contains(&(from, to));
+        let ways = self.links().draw_delays_on(stream, from, to);
+        for way in ways.into_iter().filter(|_| !is_closed) {
             let net = self.clone();
             let ask = ask.clone();
             let answer = Arc::clone(&answer);
@@ -610,9 +632,20 @@ impl PeerRpc for NetHandle {
         answer.await.unwrap_or(false)
     }
 
+    async fn long_leases(&self, to: NodeId, timeout: Duration) -> BTreeSet<Revision> {
+        let answer = self.ask(to, Lane::Urgent, timeout, |handler| {
+            std::future::ready(Some(handler.long_leases()))
+        });
+        answer.await.unwrap_or_default()
+    }
+
     async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), TransportError> {
-        self.ask(to, Lane::Urgent, timeout, |_| std::future::ready(Some(())))
-            .await
+        let from = self.node;
+        self.ask(to, Lane::Urgent, timeout, move |request_handler| {
+            request_handler.margins.record_call(from);
+            std::future::ready(Some(()))
+        })
+        .await
     }
 
     async fn renew(

@@ -373,7 +373,11 @@ fn keeps_rooms(state: &State, upstream: &UpstreamName) -> bool {
 
 /// Returns the best upstream of the best site. For the same floating IP, every node picks the same
 /// one.
-fn place_of_room(state: &State, room: RoomKey, ip: &FloatingIpSpec) -> Option<UpstreamName> {
+pub(crate) fn place_of_room(
+    state: &State,
+    room: RoomKey,
+    ip: &FloatingIpSpec,
+) -> Option<UpstreamName> {
     let spec = state.spec.as_ref()?;
     let all_bad = all_bad(state);
     let verdicts = [

@@ -1,4 +1,4 @@
-//! Every way to cut the links between three or five voters.
+//! Every way to cut the links between three or five voters, and to close their peer ports.
 
 use super::{Case, FIVE_VOTERS, Impairment, THREE_VOTERS};
 use crate::cluster::report::{Run, SeedReport};
@@ -34,8 +34,11 @@ impl fmt::Display for CutCase {
         )?;
 
         for (from, impairment) in &case.impairments {
-            if let Impairment::CutTo(to) = impairment {
-                write!(f, " {}>{}", case.voters[*from], case.voters[*to])?;
+            let from = case.voters[*from];
+            match impairment {
+                Impairment::CutTo(to) => write!(f, " {from}>{}", case.voters[*to])?,
+                Impairment::ClosedTo(to) => write!(f, " calls {}>{from}", case.voters[*to])?,
+                _ => {}
             }
         }
         Ok(())
@@ -56,19 +59,46 @@ pub fn cut_cases() -> Vec<CutCase> {
         .filter(|case| *case <= with_twins_swapped(case))
         .map(|(leader, cut)| (FIVE_VOTERS, leader, cut));
 
-    let mut cases = Vec::new();
-    for (voters, leader, cut) in three.chain(five) {
+    let cuts = three.chain(five).map(|(voters, leader, cut)| {
         let impairments = cut.iter().map(|(from, to)| (*from, Impairment::CutTo(*to)));
+        (voters, leader, impairments.collect())
+    });
+
+    let mut cases = Vec::new();
+    for (voters, leader, impairments) in cuts.chain(closed_ports()) {
         cases.extend([false, true].map(|is_routed| {
             CutCase(Case {
                 is_routed,
                 leader,
-                impairments: impairments.clone().collect(),
+                impairments: impairments.clone(),
                 ..Case::healthy(voters)
             })
         }));
     }
     cases
+}
+
+/// Returns the voters, the leader and the impairments of each case with closed ports. Each of three
+/// voters is closed to each other one separately. Of five voters, any group is closed to the rest, as
+/// behind one firewall or NAT.
+fn closed_ports() -> impl Iterator<Item = (&'static [u64], usize, Vec<(usize, Impairment)>)> {
+    let three = subsets(&links(3))
+        .skip(1)
+        .map(|closed| (THREE_VOTERS, closed));
+    let five = (1..31_u32).map(|group| {
+        let is_inside = |node: usize| group >> node & 1 == 1;
+        let inwards = links(5).into_iter();
+        let inwards = inwards.filter(|(server, caller)| is_inside(*server) && !is_inside(*caller));
+        (FIVE_VOTERS, inwards.collect())
+    });
+
+    three.chain(five).flat_map(|(voters, closed)| {
+        let closed = closed.into_iter();
+        let impairments: Vec<_> = closed
+            .map(|(server, caller)| (server, Impairment::ClosedTo(caller)))
+            .collect();
+        (0..voters.len()).map(move |leader| (voters, leader, impairments.clone()))
+    })
 }
 
 /// Returns both directions of each link between this many nodes.
@@ -108,6 +138,7 @@ mod tests {
         let of_three = 64 * 3;
         // A swap leaves 128 sets and three places of the leader as they are.
         let of_five = 1_024 * 5 / 2 + 128 * 3 / 2;
-        assert_eq!(cut_cases().len(), 2 * (of_three + of_five));
+        let closed = 63 * 3 + 30 * 5;
+        assert_eq!(cut_cases().len(), 2 * (of_three + of_five + closed));
     }
 }
