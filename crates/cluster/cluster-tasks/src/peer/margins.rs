@@ -84,11 +84,12 @@ struct LinkSamples {
 
 impl LinkSamples {
     /// Whether the voter keeps calling, while it answers no ping. One that has just started is
-    /// answering before it has called several times.
+    /// answering before it has called several times. A lossy link can look the same for a while, but
+    /// is interrupted repeatedly.
     const fn is_closed(&self) -> bool {
         let keeps_calling =
             self.calls >= UNANSWERED_PINGS && self.unanswered_since_call < UNANSWERED_PINGS;
-        keeps_calling && self.unanswered >= UNANSWERED_PINGS
+        keeps_calling && self.unanswered >= UNANSWERED_PINGS && self.interruptions <= 1
     }
 
     /// Returns the median of the newest round trips, of `count` at most.

@@ -14,6 +14,7 @@ pub(crate) use flaw::{Evidence, Flaw, Impact};
 pub(crate) use observer::can_probe;
 pub(crate) use outside::Outside;
 
+use super::application;
 use super::contact::Contact;
 use super::routes;
 use super::site_health;
@@ -91,6 +92,12 @@ pub(crate) fn flaws(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<F
     };
     found.retain(|flaw| !flaw.evidence.is_disabled());
 
+    let is_of_upstreams =
+        |flaw: &Flaw| matches!(flaw.evidence, Evidence::Upstreams | Evidence::Route);
+    if found.iter().any(is_of_upstreams) && probes_through_lossy_owner(view, ip, node) {
+        found.retain(|flaw| !is_of_upstreams(flaw));
+    }
+
     // The delay for failing probes begins when the carrier is back. A closed entrance refuses them
     // on purpose.
     let has_carrier = found
@@ -106,6 +113,24 @@ pub(crate) fn flaws(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<F
     }
     found.sort_by_key(|flaw| flaw.grade);
     found
+}
+
+/// Whether a standby misses an application with `policy.one_site` because the owner's site loses
+/// packets. As the owner, it would move the application to a site that it reaches.
+fn probes_through_lossy_owner(view: &View<'_>, ip: &FloatingIpSpec, standby: NodeId) -> bool {
+    let Some(owner) = view.owner(&ip.name).filter(|owner| owner.node != standby) else {
+        return false;
+    };
+    let is_at_owner = view.state.application_site.as_ref() == view.site_of(owner.node);
+    if !is_at_owner || application::better_site(view, standby).is_none() {
+        return false;
+    }
+
+    // A lossy path passes some probes in a row, and the timer of that fault runs on meanwhile.
+    let timers = view.leader_term.placement.differences.get(&ip.name);
+    let is_loss = |flaw: &Flaw| flaw.evidence == Evidence::Loss && flaw.grade.is_impaired_or_dead();
+    timers.is_some_and(|it| it.token == owner.token && it.is_about(Evidence::Loss))
+        || Outside::of(view, ip).flaws(owner.node).iter().any(is_loss)
 }
 
 fn own_flaws(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Vec<Flaw> {

@@ -50,10 +50,12 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
         return Vec::new();
     };
 
-    // A fault of the node counts only while the node reports that it holds the address.
+    // A fault of the node counts only while the node reports that it holds the address. A loss of
+    // packets may hit those reports.
     let is_held = is_held(view, ip, owner);
     let may_move = |flaw: &Flaw| {
-        flaw.grade.is_impaired_or_dead() && (flaw.evidence == Evidence::Site || is_held)
+        let needs_no_report = matches!(flaw.evidence, Evidence::Site | Evidence::Loss);
+        flaw.grade.is_impaired_or_dead() && (needs_no_report || is_held)
     };
 
     let routes_down = |node| routes::at(view, &ip.name, node).map_or(0, |it| it.down_count);
@@ -276,12 +278,15 @@ pub(crate) fn due(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Difference> {
     let owner = view.owner(&ip.name)?;
     let reported_at = |node| view.leader_term.reports.latest(node).map(|(at, _)| at);
     let lasting = current(view, ip).into_iter().filter_map(|mut found| {
+        let are_reports_lost =
+            found.flaw.evidence == Evidence::Loss && !view.contact(owner.node).is_heard();
         found.better.retain(|node| {
             let timer = timers.timers.get(&(found.flaw.evidence, *node));
             let due = timer
                 .filter(|it| it.paused_at.is_none())
                 .and_then(|it| it.due);
-            due.is_some() && reported_at(*node).min(reported_at(owner.node)) >= due
+            let has_owner_confirmed = reported_at(owner.node) >= due || are_reports_lost;
+            due.is_some() && reported_at(*node) >= due && has_owner_confirmed
         });
         (!found.better.is_empty()).then_some(found)
     });
@@ -293,7 +298,7 @@ pub(crate) fn is_timing(view: &View<'_>) -> bool {
     let addresses = view.leader_term.placement.differences.values();
     let timers = addresses.flat_map(|address| address.timers.values());
     let mut ends = timers.filter_map(|timer| timer.due);
-    ends.any(|end| view.now < end + view.timing.lease)
+    ends.any(|end| view.now < end + view.timing.detection_time())
 }
 
 impl Difference {

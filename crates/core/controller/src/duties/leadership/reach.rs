@@ -2,7 +2,7 @@
 //! that the other voters can call.
 
 use super::{Transfer, can_take_over, leader_cost};
-use crate::evidence::grade::{self, Evidence};
+use crate::evidence::grade::{self, Evidence, Outside};
 use crate::evidence::view::View;
 use crate::evidence::{callers, links, partial_partition};
 use twinsite_model::NodeId;
@@ -95,10 +95,16 @@ fn bridges_to_owner(view: &View<'_>, owner: NodeId) -> Option<Vec<NodeId>> {
     // The owner's reports still arrive, on a link that is slow, lossy or cut in one direction.
     view.contact(owner).heard()?;
     links::fault(view, view.leader, owner)?;
+
+    // A voter whose probes fail too has probably only been luckier with its pings.
+    let sees_loss = |voter: NodeId| {
+        let mut owned = partial_partition::owned_addresses(view, owner);
+        owned.any(|ip| Outside::of(view, ip).is_doubted_by(voter))
+    };
     let voters = view.voters().map(|voter| voter.id);
     Some(
         voters
-            .filter(|it| links::reaches(view, *it, owner))
+            .filter(|it| links::reaches(view, *it, owner) && !sees_loss(*it))
             .collect(),
     )
 }

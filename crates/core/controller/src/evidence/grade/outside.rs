@@ -122,7 +122,26 @@ impl<'a> Outside<'a> {
             }
         }
 
+        if is_owner && report.is_none() {
+            found.extend(self.loss_at_unheard_owner());
+        }
+
         DisabledRule::GreenWithoutOutsideView.hook(found, Vec::new())
+    }
+
+    /// Judges an owner whose renewals arrive, while a loss of packets holds its reports back.
+    fn loss_at_unheard_owner(&self) -> Option<Flaw> {
+        let owner = self.view.owner(&self.ip.name)?;
+        let (_, last) = self.view.leader_term.reports.latest(owner.node)?;
+        let has_held = last.floating_ips.get(&self.ip.name)?.held == Some(owner.token);
+        let renews = self.view.now < self.view.silent_at(&self.ip.name, owner);
+        if !has_held || !renews || last.load.is_full || last.load.is_busy {
+            return None;
+        }
+
+        let failing = self.failing(Probe::Large);
+        let names: Vec<_> = failing.iter().map(|it| it.node.name.as_str()).collect();
+        (failing.len() > 1).then(|| Self::loss_flaw(&failing, &names.join(", "), true))
     }
 
     /// Returns the owner's worst silent port, and its loss of large packets. Without either fault,
@@ -315,8 +334,17 @@ impl<'a> Outside<'a> {
     /// contradicts.
     fn failing(&self, probe: Probe) -> Vec<&Observer<'a>> {
         let reached_from = self.reached_from(probe);
+
+        // Under heavy loss, about half of the large probes still pass. Pings fail only under such a
+        // loss, and so tell it from a light one.
+        let owner = self.view.owner(&self.ip.name);
+        let fails_often = |it: &Observer<'_>| {
+            probe == Probe::Large
+                && it.results.quality == PathQuality::Unsteady
+                && owner.is_some_and(|owner| links::loses_packets(&self.view, owner.node))
+        };
         let counts = |it: &&Observer<'_>| {
-            it.fails(probe)
+            (it.fails(probe) || fails_often(it))
                 && it.is_linked_for(probe)
                 && Some(it.distance(probe)) > reached_from
                 && !self.has_new_client(probe, it.is_far())
@@ -580,6 +608,12 @@ impl<'a> Outside<'a> {
     /// Whether observers report, and the large probes of none of them are good.
     pub(crate) fn doubts_large_packets(&self) -> bool {
         !self.observers.is_empty() && self.reached_from(Probe::Large).is_none()
+    }
+
+    /// Whether a node's large probes have reached the address before, and are not good now.
+    pub(crate) fn is_doubted_by(&self, node: NodeId) -> bool {
+        let mut own = self.observers.iter().filter(|it| it.node.id == node);
+        own.any(|it| it.results.has_reached && it.results.quality != PathQuality::Good)
     }
 
     /// Returns why the probes find that the owner serves no client, at one port or at all.
