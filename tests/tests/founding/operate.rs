@@ -341,7 +341,9 @@ impl Operator {
         let recover = self
             .line("twinsite recover")
             .replace(" --lost gra-2", "")
-            .replace(" --lost sbg-2", "");
+            .replace(" --lost sbg-2", "")
+            .replace(",gra-2", "")
+            .replace(",sbg-2", "");
         self.hosts.run(survivor, &recover);
         self.hosts.run(survivor, &self.start);
         self.wait("members list", "a cluster of one node", |members| {

@@ -28,9 +28,6 @@ fn find_seed(bug: SeededBug, expected: &Expectation) -> Result<u64, String> {
     let others = (1..=SEEDS_MAX).filter(|seed| *seed != expected.seed);
     let breaks_rule = |seed: &u64| {
         let violation = Run::of(*seed).with(bug).execute().violation;
-        if *seed == expected.seed && std::env::var_os("TWINSITE_MISTAKE").is_some() {
-            println!("{bug:?}: the stored seed gives {violation:?}");
-        }
         violation.is_some_and(|it| format!("{:?}", it.rule) == expected.breaks)
     };
     let mut seeds = [expected.seed].into_iter().chain(others);

@@ -164,7 +164,7 @@ impl PeerServerFixture {
                 drills: DrillCoordinator::new(me, controller_task.clone(), raft.clone()),
                 request_handler: PeerRequestHandler {
                     me,
-                    incarnation: twinsite_model::Incarnation(1),
+                    incarnation: Incarnation(1),
                     quorum: twinsite_cluster_tasks::QuorumWatch::default(),
                     margins: twinsite_cluster_tasks::Margins::default(),
                     peers,

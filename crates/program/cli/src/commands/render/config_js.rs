@@ -70,7 +70,7 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
                     .floating_ips
                     .with_spares()
                     .iter()
-                    .any(|ip| ip.is_second_entrance())
+                    .any(twinsite_model::spec::FloatingIpSpec::is_second_entrance)
             ),
         ),
         ("%FORWARDED%", json!(known.spec.media.forward)),

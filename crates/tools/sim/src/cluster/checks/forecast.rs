@@ -187,6 +187,45 @@ mod tests {
         report
     }
 
+    /// The owner leads, and each survivor's vote is needed. So two candidates at once cost a term.
+    #[test]
+    fn the_forecast_covers_an_election_of_distant_voters_with_unequal_clocks() {
+        let seeds = std::env::var("SEEDS").map_or(8, |it| it.parse().unwrap());
+        let mut tested = 0;
+        for seed in 1..=seeds {
+            let run = Run::of(seed);
+            let report = run.inside(|| {
+                let mut simulation = SimulationRun::begin_with(&run, |plan| {
+                    *plan = Plan::fixed(&[1, 2, 3, 4, 5]);
+                    plan.lasting = Some(ClusterFault::Split);
+                    plan.network_conditions.delay_min = 40 * MS;
+                    plan.network_conditions.delay_max = 82 * MS;
+                    plan.drift_ppm = 99_000;
+                    plan.extreme_clocks = true;
+
+                    let spec = Arc::make_mut(&mut plan.spec);
+                    spec.profile = Profile::Wan;
+                    spec.timing.drift_ppm = Some(100_000);
+                });
+
+                let ip = simulation.plan.spec.floating_ips[0].name.clone();
+                simulation.settle_with_leader(&ip, 0);
+                simulation.power_loss(1 + seed as usize % 2);
+                simulation.run_with_requests(Executor::now() + 3_000 * MS);
+                simulation.check_forecast_for(None);
+                simulation.report()
+            });
+            if report.violation.is_some() {
+                eprintln!("seed {seed} {:?}", report.violation);
+            }
+            tested += report
+                .counts
+                .get("forecasts that were tested")
+                .unwrap_or(&0);
+        }
+        assert!(tested > 1000, "{tested}");
+    }
+
     #[test]
     fn a_full_disk_at_any_voter_is_one_problem_and_ends_the_promise() {
         for node in 0..3 {

@@ -130,7 +130,7 @@ impl Case {
         }))
     }
 
-    const fn voters(&self) -> &'static [u64] {
+    const fn voters(self) -> &'static [u64] {
         match self.story {
             Story::Outvoted | Story::OnlyNeighbourHears | Story::NeighbourEndsLease => FIVE_VOTERS,
             Story::WitnessThenSite | Story::SiteThenWitness if self.is_large => FIVE_VOTERS,
@@ -138,7 +138,7 @@ impl Case {
         }
     }
 
-    fn plan(&self) -> Plan {
+    fn plan(self) -> Plan {
         let mut plan = Plan::fixed(self.voters()).with_managed_redis();
         // No fault is repaired while a plan has a lasting one, of whatever kind.
         plan.lasting = Some(ClusterFault::Split);
@@ -152,7 +152,7 @@ impl Case {
         plan
     }
 
-    fn execute(&self, run: &Run) -> SeedReport {
+    fn execute(self, run: &Run) -> SeedReport {
         run.inside(|| {
             let mut cluster = SimulationRun::begin_with(run, |plan| *plan = self.plan());
             let ip = cluster.plan.spec.floating_ips[0].name.clone();
@@ -182,7 +182,7 @@ struct Telling {
 }
 
 impl Telling {
-    fn tell(&mut self, case: &Case) {
+    fn tell(&mut self, case: Case) {
         let witness = [self.witness];
         let other_site = self.other_site.clone();
         match case.story {
@@ -201,7 +201,7 @@ impl Telling {
         }
     }
 
-    fn lose_in_turn(&mut self, case: &Case, first: &[usize], second: &[usize]) {
+    fn lose_in_turn(&mut self, case: Case, first: &[usize], second: &[usize]) {
         // During a pause, nobody would replace a primary that is lost first.
         if case.is_paused && first == [self.witness] {
             let to = self.cluster.nodes[self.other_site[0]].id;
@@ -226,7 +226,7 @@ impl Telling {
         });
     }
 
-    fn outvote(&mut self, case: &Case) {
+    fn outvote(&mut self, case: Case) {
         if case.is_paused {
             self.pause();
         }

@@ -249,7 +249,7 @@ impl Case {
 
 impl SimulationRun {
     /// Founds the cluster, waits for its service, and gives the leadership to a node.
-    pub(super) fn settle_with_leader(&mut self, ip: &FloatingIpName, leader: usize) {
+    pub(crate) fn settle_with_leader(&mut self, ip: &FloatingIpName, leader: usize) {
         let timeout = self.plan.convergence_timeout();
         self.found();
         self.run_until(timeout, |run| run.is_served(ip));
