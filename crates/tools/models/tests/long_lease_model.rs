@@ -143,7 +143,9 @@ impl LongLease {
         let spreads_end = !is_standing && !world.has_recovered;
         match action {
             Action::Tick => world.now < LAST_TICK,
-            Action::QuorumRenews => is_standing || self.omits(OmittedRule::RenewalNeedsStandingLease),
+            Action::QuorumRenews => {
+                is_standing || self.omits(OmittedRule::RenewalNeedsStandingLease)
+            }
             Action::OwnerAsks => {
                 let has_time = world.now < world.renewed_at + LONG_LEASE;
                 !world.owner_knows_end && (has_time || self.omits(OmittedRule::TimeLimit))
@@ -289,7 +291,10 @@ fn without_any_one_rule_two_nodes_answer() {
     for rule in OmittedRule::ALL {
         let checker = LongLease(Some(rule)).checker();
         let checker = checker.finish_when(HasDiscoveries::AnyFailures);
-        let found = checker.spawn_bfs().join().discovery("at most one node answers");
+        let found = checker
+            .spawn_bfs()
+            .join()
+            .discovery("at most one node answers");
         let path = found
             .unwrap_or_else(|| panic!("{rule:?} can be left out, and no invariant is violated"));
         println!("without {rule:?}: {:?}", path.into_actions());

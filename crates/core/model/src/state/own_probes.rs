@@ -89,3 +89,81 @@ fn working_site(state: &State) -> Option<SiteName> {
     }
     sites.first().copied().cloned()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{rich_state, upstream};
+
+    /// The application runs at `sbg`, whose upstreams are the healthy ones.
+    fn agreed() -> State {
+        let mut state = rich_state();
+        state.drains = Default::default();
+        state.application_site = Some(SiteName::new("sbg").unwrap());
+
+        for (name, health) in [
+            ("gra-meet-1", Verdict::Unhealthy),
+            ("gra-meet-2", Verdict::Unhealthy),
+            ("sbg-meet-1", Verdict::Healthy),
+            ("sbg-meet-2", Verdict::Healthy),
+        ] {
+            let record = VerdictRecord {
+                health,
+                since: state.wall,
+                evidence: Vec::new(),
+            };
+            state.verdicts.insert(upstream(name), record);
+        }
+        state
+    }
+
+    /// Returns the probes of a node that reaches only the upstreams at `gra`.
+    fn probes_at_gra(state: &State) -> OwnProbes {
+        let mut probes = OwnProbes::default();
+        for upstream in &state.spec.as_ref().unwrap().upstreams {
+            probes.compare(state, &upstream.name, Some(upstream.site.as_str() == "gra"));
+        }
+        probes
+    }
+
+    fn verdicts_at_gra_and_sbg(state: &State) -> [Verdict; 2] {
+        ["gra-meet-1", "sbg-meet-1"].map(|name| state.verdict(&upstream(name)))
+    }
+
+    #[test]
+    fn with_a_quorum_own_probes_move_no_room_and_no_application() {
+        let agreed = agreed();
+        let routed = probes_at_gra(&agreed).apply_to(&agreed);
+
+        assert_eq!(
+            verdicts_at_gra_and_sbg(&routed),
+            [Verdict::Unknown, Verdict::Draining]
+        );
+        assert_eq!(routed.application_site, agreed.application_site);
+    }
+
+    #[test]
+    fn a_node_that_decides_alone_moves_the_application_to_its_upstreams() {
+        let agreed = agreed();
+        let mut probes = probes_at_gra(&agreed);
+        probes.decides_alone = true;
+        let routed = probes.apply_to(&agreed);
+
+        assert_eq!(
+            verdicts_at_gra_and_sbg(&routed),
+            [Verdict::Healthy, Verdict::Unhealthy]
+        );
+        assert_eq!(routed.application_site, SiteName::new("gra").ok());
+    }
+
+    #[test]
+    fn a_probe_that_agrees_again_leaves_no_trace() {
+        let agreed = agreed();
+        let mut probes = OwnProbes::default();
+        probes.compare(&agreed, &upstream("sbg-meet-1"), Some(false));
+        assert_ne!(probes.apply_to(&agreed), agreed);
+
+        probes.compare(&agreed, &upstream("sbg-meet-1"), Some(true));
+        assert_eq!(probes.apply_to(&agreed), agreed);
+    }
+}
