@@ -168,7 +168,7 @@ pub struct Trial {
     #[prost(bool, tag = "6")]
     pub needs_confirmation: bool,
 }
-/// The Redis that the cluster manages for meeting servers.
+/// The Redis that the cluster manages for the upstreams.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Redis {
     /// The current or most recent primary.
@@ -348,7 +348,7 @@ pub struct FloatingIpState {
     /// The revision at which its settings, owner or move last changed.
     #[prost(uint64, tag = "6")]
     pub revision: u64,
-    /// Only GetState sets it, from format 17 on.
+    /// Only GetState sets it.
     #[prost(message, optional, tag = "7")]
     pub availability: ::core::option::Option<Availability>,
     /// The floating IP to which it is a second entrance; empty if there is none.
@@ -422,7 +422,7 @@ pub struct Closure {
 pub struct Owner {
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The node's name; `node ID` if it was removed before format 16.
+    /// The node's name; `node ID` if the cluster has not kept the name of a removed node.
     #[prost(string, tag = "2")]
     pub node_name: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -869,7 +869,7 @@ pub enum TrialOutcome {
     Undone = 2,
     /// The service failed, but the former specification no longer fits the cluster.
     Failed = 3,
-    /// A rollback or a further trial ended the trial. Before format 18, any later change did.
+    /// A rollback or a further trial ended the trial.
     Superseded = 4,
 }
 impl TrialOutcome {
@@ -2697,7 +2697,7 @@ pub struct Move {
     /// Return the plan without starting the move.
     #[prost(bool, tag = "5")]
     pub plan_only: bool,
-    /// Make the present clients reconnect, also those whose connections were kept in earlier moves. It needs format 17.
+    /// Make the present clients reconnect, also those whose connections were kept in earlier moves.
     #[prost(bool, tag = "6")]
     pub close: bool,
     /// The destination; the best node if unset.
@@ -2900,7 +2900,7 @@ pub struct GetLedgerResponse {
     pub rows: ::prost::alloc::vec::Vec<LedgerRow>,
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// One entry for each floating IP, from format 17 on.
+    /// One entry for each floating IP.
     #[prost(message, repeated, tag = "3")]
     pub availability: ::prost::alloc::vec::Vec<Availability>,
 }
@@ -4833,7 +4833,7 @@ pub struct SetEntranceRequest {
     pub open: bool,
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
-    /// Refuses only new connections. A later call without this field ends the open ones. Needs format 18.
+    /// Refuses only new connections. A later call without this field ends the open ones.
     #[prost(bool, tag = "5")]
     pub keep_connections: bool,
 }
@@ -5313,7 +5313,7 @@ pub mod maintenance_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.MaintenanceService", "ApplySpec"));
             self.inner.unary(req, path, codec).await
         }
-        /// Replaces the specification on trial, and undoes the change unless `ConfirmTrial` follows in time. It needs format 18.
+        /// Replaces the specification on trial, and undoes the change unless `ConfirmTrial` follows in time.
         pub async fn try_spec(
             &mut self,
             request: impl tonic::IntoRequest<super::TrySpecRequest>,
@@ -5338,7 +5338,7 @@ pub mod maintenance_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.MaintenanceService", "TrySpec"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends the running trial, and keeps its change. It needs format 18.
+        /// Ends the running trial, and keeps its change.
         pub async fn confirm_trial(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmTrialRequest>,
@@ -5525,12 +5525,12 @@ pub mod maintenance_service_server {
             tonic::Response<super::ApplySpecResponse>,
             tonic::Status,
         >;
-        /// Replaces the specification on trial, and undoes the change unless `ConfirmTrial` follows in time. It needs format 18.
+        /// Replaces the specification on trial, and undoes the change unless `ConfirmTrial` follows in time.
         async fn try_spec(
             &self,
             request: tonic::Request<super::TrySpecRequest>,
         ) -> std::result::Result<tonic::Response<super::TrySpecResponse>, tonic::Status>;
-        /// Ends the running trial, and keeps its change. It needs format 18.
+        /// Ends the running trial, and keeps its change.
         async fn confirm_trial(
             &self,
             request: tonic::Request<super::ConfirmTrialRequest>,

@@ -136,6 +136,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             me: self.me,
             incarnation: self.incarnation,
             raft: self.raft.clone(),
+            quorum: self.quorum.clone(),
             control,
             status: self.redis.get_or_init(|| status).clone(),
             changed: Arc::clone(&self.report_soon),

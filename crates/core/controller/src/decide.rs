@@ -10,7 +10,7 @@ use crate::duties::long_leases;
 use crate::duties::memory::DutyMemory;
 use crate::duties::{drills, format, longer_leases, pause, rooms, writers};
 use crate::evidence::leader_term::{FailedTask, Subject};
-use crate::evidence::long_leases::needed_sites;
+use crate::evidence::long_leases::{leased_sites, may_hide_all_clients, needed_sites};
 use crate::evidence::view::View;
 use crate::evidence::{callers, grade, site_health};
 use crate::feedback::notice::{Alarm, Notice};
@@ -339,9 +339,13 @@ impl EvaluationPass<'_> {
     }
 
     fn manage_long_leases(&mut self) {
-        let sites = self.view().and_then(|view| needed_sites(&view));
-        if let (Some(sites), Some(leader_term)) = (sites, &mut self.controller.leader_term) {
-            leader_term.placement.record_needed_sites(self.now, sites);
+        let Some(view) = self.view() else { return };
+        let (leased, needed) = (leased_sites(&view), needed_sites(&view));
+        if let Some(leader_term) = &mut self.controller.leader_term {
+            leader_term.placement.record_leased_sites(self.now, leased);
+            if let Some(needed) = needed {
+                leader_term.placement.record_needed_sites(self.now, needed);
+            }
         }
 
         let Some(view) = self.view_unless_busy(&Subject::LongLeases) else {
@@ -449,6 +453,9 @@ impl EvaluationPass<'_> {
     /// reports.
     fn propose_verdicts(&mut self) {
         let Some(view) = self.view() else { return };
+        if may_hide_all_clients(&view) {
+            return;
+        }
 
         // A closed address refuses its clients, so its receiver does not count.
         let open = view

@@ -21,8 +21,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_model::{
     CertificateSerial, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId,
-    ProviderCallId, ProviderCallOutcome, RequestLog, Revision, RoomKey, SessionToken, Timing,
-    Token, UpstreamName, WallTime,
+    ProviderCallId, ProviderCallOutcome, RequestLog, Revision, RoomKey, SessionToken, SiteName,
+    Timing, Token, UpstreamName, WallTime,
 };
 
 /// Maximum length of a detail line that is kept from a report, in characters.
@@ -114,6 +114,8 @@ pub struct NodeReport {
     pub faults: NodeFaults,
     /// The node's running or recent time without a quorum.
     pub quorum_gap: Option<QuorumGap>,
+    /// The site to which the node has moved the application without a quorum.
+    pub application_site: Option<SiteName>,
 }
 
 /// The result of a node's recent pings to a voter. A better result sorts first.
@@ -417,6 +419,7 @@ impl NodeReport {
             routes: Box::default(),
             faults: NodeFaults::new(),
             quorum_gap: None,
+            application_site: None,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The managed Redis that meeting servers share. The cluster selects its primary.
+//! The managed Redis that the upstreams share. The cluster selects its primary.
 //!
 //! Every node runs an endpoint, which uses a primary only under a permit. A permit proves that a
 //! quorum named that primary a moment ago. Once the state names no primary, all permits expire
@@ -25,8 +25,8 @@ pub enum RedisMode {
     Paired,
     /// The primary accepts writes alone, because the cluster agreed that no replica is available.
     Solo,
-    /// The primary has a replica, but also accepts writes without it. Under a long lease, no quorum
-    /// may be left to agree that the replica is lost.
+    /// The primary needs its replica until its own node sees that the replica is lost. Under a long
+    /// lease, no quorum may be left to agree on that.
     Followed,
 }
 

@@ -58,10 +58,10 @@ pub struct ReportRequest {
     pub site_reachable: bool,
     #[prost(message, optional, tag = "43")]
     pub provider_requests: ::core::option::Option<ProviderRequests>,
-    /// Since format 13, in place of `upstreams`: votes that replace the node's earlier ones.
+    /// In place of `upstreams`: votes that replace the node's earlier ones.
     #[prost(message, repeated, tag = "44")]
     pub changed_upstreams: ::prost::alloc::vec::Vec<ReportedUpstream>,
-    /// Since format 13: upstreams on which the node no longer votes.
+    /// Upstreams on which the node no longer votes.
     #[prost(string, repeated, tag = "45")]
     pub withdrawn_upstreams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The node's lesser faults: cause and remedy, by kind. The receiver ignores a kind that it does not know.
@@ -111,6 +111,9 @@ pub struct ReportRequest {
     pub format_held_until_ms: ::core::option::Option<u64>,
     #[prost(enumeration = "ReportedCertificateFault", tag = "60")]
     pub certificate_fault: i32,
+    /// The site to which the node has moved the application without a quorum.
+    #[prost(string, optional, tag = "61")]
+    pub application_site: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedLink {
@@ -897,6 +900,9 @@ pub struct PingRequest {
     /// Up to 64 KiB that the response echoes, to test large messages.
     #[prost(bytes = "vec", tag = "1")]
     pub padding: ::prost::alloc::vec::Vec<u8>,
+    /// Whether a running node measures its link. The guardian of a dead node pings too.
+    #[prost(bool, tag = "2")]
+    pub measures_link: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingResponse {

@@ -168,8 +168,9 @@ async fn keep_warm(peers: PeerClient, has_held: Arc<AtomicBool>, stop: Cancellat
     loop {
         if has_held.swap(false, Ordering::Relaxed) || Instant::now() >= standby_ping_at {
             let nodes = peers.all_nodes().into_iter();
-            let pings: FuturesUnordered<_> =
-                nodes.map(|node| peers.ping(node, PING_TIMEOUT)).collect();
+            let pings: FuturesUnordered<_> = nodes
+                .map(|node| peers.echo(node, 0, PING_TIMEOUT))
+                .collect();
             let results: Vec<_> = pings.collect().await;
 
             // A connection that has failed is opened again at the full pace.

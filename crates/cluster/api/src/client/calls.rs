@@ -377,8 +377,7 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Replaces the specification, unless it has changed since `spec_revision`. The cluster needs
-    /// format 12, and format 17 for a trial.
+    /// Replaces the specification, unless it has changed since `spec_revision`.
     pub async fn replace_spec(
         &self,
         spec_json: String,
@@ -401,7 +400,7 @@ impl Client {
     }
 
     /// Like [`Self::replace_spec`] with a trial, but the change stays only if it is confirmed.
-    /// Returns the revision that identifies the trial. The cluster needs format 18.
+    /// Returns the revision that identifies the trial.
     pub async fn try_spec(
         &self,
         spec_json: String,

@@ -269,7 +269,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 node_context.margins.clone(),
             )
             .with_batch(self.renewal_batch.clone())
-            .with_long_leases(node_context.quorum.long_leases.clone());
+            .with_quorum(node_context.quorum.clone());
 
             let stop = CancellationToken::new();
             let span = tracing::debug_span!("lease", ip = %ip.name);

@@ -2,12 +2,12 @@
 //! lease is valid, and releases it on expiry. The pure [`LeaseClient`] makes the decisions; this
 //! module executes them.
 
-use super::long_lease::LongLeaseWatch;
 use super::owner_watches::OwnerWatch;
 use super::renewal_batch::RenewalBatch;
 use crate::leader::controller_task::ControllerHandle;
 use crate::peer::margins::Margins;
 use crate::peer::peers::PeerRpc;
+use crate::peer::quorum::QuorumWatch;
 use crate::runtime::NodeRuntime;
 use crate::supervise::record_task_progress;
 use futures_util::future::BoxFuture;
@@ -71,7 +71,7 @@ pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     peers: P,
     renewal_batch: RenewalBatch,
     assigned_driver: watch::Receiver<AssignedDriver>,
-    long_leases: LongLeaseWatch,
+    quorum: QuorumWatch,
     /// The current driver. It is replaced by `assigned_driver` once the old driver has released
     /// everything.
     ip_driver: AssignedDriver,
@@ -100,7 +100,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             controller_task,
             peers,
             renewal_batch: RenewalBatch::default(),
-            long_leases: LongLeaseWatch::default(),
+            quorum: QuorumWatch::default(),
             assigned_driver,
             ip_driver: None,
             failed: None,
@@ -116,9 +116,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         self
     }
 
-    /// Lets the confirmations of a long lease extend the short one.
-    pub(super) fn with_long_leases(mut self, long_leases: LongLeaseWatch) -> Self {
-        self.long_leases = long_leases;
+    /// Lets the confirmations of a long lease extend the short one, and tells the node of each lease.
+    pub(super) fn with_quorum(mut self, quorum: QuorumWatch) -> Self {
+        self.quorum = quorum;
         self
     }
 
@@ -251,7 +251,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         client: &mut LeaseClient,
         results: &mpsc::Sender<LeaseClientInput>,
     ) -> Option<u64> {
-        let confirmation = self.long_leases.of(&self.identity.ip)?;
+        let confirmation = self.quorum.long_leases.of(&self.identity.ip)?;
         let input = LeaseClientInput::Confirmed {
             token: confirmation.token,
             at: confirmation.at,
@@ -326,6 +326,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     self.renew(renewal, batch, results.clone());
                 }
                 LeaseClientAction::Hold { token, until } => {
+                    self.quorum.record_lease(until);
+
                     // Without a driver, `run` gives the token up after this step.
                     if let Some(ip_driver) = &self.ip_driver {
                         ip_driver.hold(token, until);
@@ -334,7 +336,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 LeaseClientAction::Stop { token, number, why } => {
                     stop = Some(number);
                     if why == LeaseStopReason::Planned {
-                        self.long_leases.give_up(&self.identity.ip, token);
+                        self.quorum.long_leases.give_up(&self.identity.ip, token);
                     }
                     tracing::info!(ip = %self.identity.ip, %token, ?why, "releasing a floating IP");
 

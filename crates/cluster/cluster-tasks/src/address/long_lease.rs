@@ -17,7 +17,7 @@ use std::time::Duration;
 use twinsite_consensus::Consensus;
 use twinsite_model::{
     BootTime, DisabledRule, FloatingIpName, Incarnation, LONG_LEASE, LongLease, NodeId, Revision,
-    State, Timing, Token,
+    SiteName, State, Timing, Token,
 };
 
 /// The keepers' last confirmation of one long lease.
@@ -39,6 +39,8 @@ struct Confirmations {
     newest: BTreeMap<FloatingIpName, Confirmation>,
     /// The highest token of each address that this process has given up.
     given_up: BTreeMap<FloatingIpName, Token>,
+    /// The site to which this process has moved the application without a quorum.
+    application_site: Option<SiteName>,
 }
 
 impl LongLeaseWatch {
@@ -65,6 +67,15 @@ impl LongLeaseWatch {
         let held = newest.filter(|(_, it)| now < it.at + timing.lease);
         held.map(|(ip, it)| (ip.clone(), it.ends_at.since(now)))
             .collect()
+    }
+
+    /// Sets the site of the application that this node's reports ask the cluster to adopt.
+    pub fn set_application_site(&self, site: Option<&SiteName>) {
+        self.0.lock().application_site = site.cloned();
+    }
+
+    pub(crate) fn application_site(&self) -> Option<SiteName> {
+        self.0.lock().application_site.clone()
     }
 
     /// Ends the confirmations for a token. Call this before its release, on which the leader relies.

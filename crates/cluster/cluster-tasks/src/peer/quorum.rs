@@ -21,6 +21,8 @@ pub struct QuorumWatch {
     /// Time at which a quorum last confirmed a leader, in milliseconds of the boot clock; 0 for
     /// never.
     heard: Arc<AtomicU64>,
+    /// End of this node's latest lease for any address, in the same unit.
+    lease_end: Arc<AtomicU64>,
     view: watch::Sender<ClusterView>,
     gaps: Arc<Mutex<QuorumGaps>>,
     /// What stands in for the quorum at an owner with a long lease.
@@ -40,6 +42,11 @@ impl QuorumWatch {
         self.heard.fetch_max(at, Ordering::Relaxed);
     }
 
+    /// Records that this node may serve an address until this time.
+    pub(crate) fn record_lease(&self, until: BootTime) {
+        self.lease_end.fetch_max(millis(until), Ordering::Relaxed);
+    }
+
     /// Returns the time since a quorum was last known, or `None` if this incarnation has seen none.
     pub fn age<M: NodeRuntime>(&self) -> Option<Duration> {
         let heard = self.heard.load(Ordering::Relaxed);
@@ -52,6 +59,11 @@ impl QuorumWatch {
             .is_some_and(|age| age < quorum_timeout(timing))
     }
 
+    /// Whether this node serves under a long lease, and no quorum can decide anything for it.
+    pub fn decides_alone<M: NodeRuntime>(&self, timing: &Timing) -> bool {
+        self.long_leases.is_held(M::boot_now(), timing) && !self.is_known::<M>(timing)
+    }
+
     /// Returns this node's running or recent time without a quorum. Serving an address without one
     /// does not count.
     pub(crate) fn gap<M: NodeRuntime>(
@@ -61,7 +73,7 @@ impl QuorumWatch {
     ) -> Option<QuorumGap> {
         let now = M::boot_now();
         let heard = Some(self.heard.load(Ordering::Relaxed)).filter(|heard| *heard > 0);
-        let active = if serves_anyway {
+        let active = if serves_anyway || self.long_leases.is_held(now, timing) {
             Some(now)
         } else {
             heard.map(|heard| BootTime(Duration::from_millis(heard)))
@@ -88,9 +100,10 @@ impl QuorumWatch {
             self.record_quorum::<M>(age);
         }
 
-        // Under a long lease, no other node gets this owner's clients, so it may place their rooms.
-        let has_long_lease = self.long_leases.is_held(M::boot_now(), timing);
-        let quorum = if self.is_known::<M>(timing) || has_long_lease {
+        // An owner with a lease may place the rooms of its clients. It can have one without hearing
+        // from a leader: under a long lease, or while a slow disk delays its vote.
+        let has_lease = millis(M::boot_now()) < self.lease_end.load(Ordering::Relaxed);
+        let quorum = if self.is_known::<M>(timing) || has_lease {
             Quorum::Known
         } else {
             Quorum::Unknown

@@ -255,6 +255,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
         report.quorum_gap = self
             .quorum
             .gap::<M>(timing, serves_without_quorum(state, &report));
+        report.application_site = self.quorum.long_leases.application_site();
 
         // The node is about to exit, and its last reports tell the others why.
         if let Some(RaftStopReason::Disk(error)) = &self.raft.status().borrow().stopped {

@@ -3,7 +3,7 @@
 use super::control::{RedisControl, RedisObservation, RedisRoleChange};
 use super::probes;
 use super::status::LocalRedisStatus;
-use crate::peer::quorum::wait_while_state;
+use crate::peer::quorum::{QuorumWatch, wait_while_state};
 use crate::runtime::NodeRuntime;
 use crate::supervise::record_task_progress;
 use crate::timing::timing;
@@ -26,6 +26,7 @@ pub struct RedisRoleReconciler<M: NodeRuntime, C: RedisControl> {
     pub me: NodeId,
     pub incarnation: Incarnation,
     pub raft: Consensus<M>,
+    pub quorum: QuorumWatch,
     /// Client for the server.
     pub control: C,
     /// The latest observations, which this node's reports carry to the leader.
@@ -111,7 +112,12 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             .nodes
             .get(&self.me)
             .is_some_and(|known| known.incarnation == self.incarnation);
-        let Some(order) = seen.and_then(|seen| permitted(state, self.me, &seen, is_current)) else {
+        let decides_alone = self.quorum.decides_alone::<M>(&timing(&self.raft));
+        let order = seen.and_then(|seen| {
+            let resumption = resumption(state, self.me, &seen).filter(|_| decides_alone);
+            permitted(state, self.me, &seen, is_current).or(resumption)
+        });
+        let Some(order) = order else {
             return;
         };
 
@@ -193,6 +199,17 @@ fn permitted(
     (is_current || !demotes).then_some(order)
 }
 
+/// Returns the order with which a restarted primary continues from its disk, if no replica can have
+/// a better copy. A leader would appoint that server again.
+fn resumption(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRoleChange> {
+    let last = state.redis.usable()?;
+    let has_restarted = last.node == me && last.incarnation != seen.server.incarnation;
+    let leads = matches!(seen.server.part, RedisRole::Primary { .. });
+    let has_best_copy = last.mode != RedisMode::Paired && seen.server.keys > 0;
+
+    (has_restarted && !leads && has_best_copy).then_some(RedisRoleChange::Lead { paired: false })
+}
+
 /// Returns the role change that the server needs, if any.
 fn wanted(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRoleChange> {
     let spec = state.spec.as_ref()?;
@@ -215,7 +232,11 @@ fn wanted(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRol
     }
 
     if is_last {
-        let paired = last.mode == RedisMode::Paired;
+        let paired = match last.mode {
+            RedisMode::Paired => true,
+            RedisMode::Solo => false,
+            RedisMode::Followed => matches!(seen.server.part, RedisRole::Primary { replicas: 1.. }),
+        };
         return (!leads || seen.paired != paired).then_some(RedisRoleChange::Lead { paired });
     }
 
@@ -306,6 +327,40 @@ mod tests {
             None,
             "another incarnation has other data"
         );
+    }
+
+    #[test]
+    fn a_followed_primary_needs_its_replica_until_its_node_sees_the_loss() {
+        let state = state(RedisMode::Followed);
+        let order = |replicas, paired| {
+            let seen = seen(1, RedisRole::Primary { replicas }, None);
+            wanted(&state, NodeId(1), &RedisObservation { paired, ..seen })
+        };
+
+        assert_eq!(
+            order(1, false),
+            Some(RedisRoleChange::Lead { paired: true })
+        );
+        assert_eq!(order(1, true), None);
+        assert_eq!(
+            order(0, true),
+            Some(RedisRoleChange::Lead { paired: false })
+        );
+    }
+
+    #[test]
+    fn a_restarted_primary_resumes_only_with_the_best_copy() {
+        let resumes = |mode, me, keys| {
+            let mut seen = seen(2, RedisRole::Replica { linked: false }, None);
+            seen.server.keys = keys;
+            resumption(&state(mode), NodeId(me), &seen).is_some()
+        };
+
+        assert!(resumes(RedisMode::Followed, 1, 5));
+        assert!(resumes(RedisMode::Solo, 1, 5));
+        assert!(!resumes(RedisMode::Solo, 1, 0), "it has lost its data");
+        assert!(!resumes(RedisMode::Paired, 1, 5), "its replica has more");
+        assert!(!resumes(RedisMode::Solo, 3, 5), "it was a replica");
     }
 
     #[test]

@@ -19,6 +19,7 @@
 use openraft::AsyncRuntime;
 use rand::RngExt as _;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_model::{NodeId, Timing};
 
@@ -76,12 +77,18 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
 
         // Whatever their jitter and their clocks' rates, neighbours stay about a heartbeat apart.
         // That covers a round trip.
-        let mut wait = timing.election_max * factor;
-        for _ in 0..self.position() {
-            let on_any_clock = timing.outlast(wait).saturating_sub(timing.slack);
-            wait = on_any_clock + 2 * timing.heartbeat;
-        }
+        let first = timing.election_max * factor;
+        let wait = self.after_earlier_nodes(timing, first, 2 * timing.heartbeat);
         Some(hold_off.began + wait + timing.heartbeat.mul_f64(hold_off.jitter))
+    }
+
+    /// Returns this node's wait, if the first node waits for `first`. Each further node follows
+    /// after `gap`, even if its clock is fast and that of the node before it is slow.
+    fn after_earlier_nodes(&self, timing: &Timing, first: Duration, gap: Duration) -> Duration {
+        (0..self.position()).fold(first, |earlier, _| {
+            let on_any_clock = timing.outlast(earlier).saturating_sub(timing.slack);
+            on_any_clock + gap
+        })
     }
 
     /// Returns the earliest time to stand:
@@ -90,8 +97,8 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
     /// * `election_max` is the voters' lease.
     /// * One heartbeat covers a message still in flight when the leader fails, which starts another
     ///   voter's lease later.
-    /// * Each earlier node gets a full heartbeat. Half of one passed before a request reached the
-    ///   other site (15 ms on busy machines with `lan`).
+    /// * Each earlier node gets a full heartbeat, whatever the rates of the clocks. Half of one
+    ///   passed before a request reached the other site (15 ms on busy machines with `lan`).
     ///
     /// The time is later in three cases:
     ///
@@ -110,8 +117,10 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
         stood: Option<Instant>,
     ) -> Option<Instant> {
         let (_, heard) = self.heard?;
+        let silence = timing.election_max + timing.heartbeat;
+        let first = heard + self.after_earlier_nodes(timing, silence, timing.heartbeat);
+
         let behind = timing.heartbeat * self.position();
-        let first = heard + timing.election_max + timing.heartbeat + behind;
         let another = self
             .helped
             .max(self.pre_vote_at.filter(|pre_vote_at| *pre_vote_at > heard));
@@ -193,7 +202,6 @@ mod tests {
     use super::*;
     use crate::TokioRuntime;
     use openraft::Instant as _;
-    use std::time::Duration;
     use twinsite_model::Profile;
 
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
@@ -242,8 +250,37 @@ mod tests {
     }
 
     #[test]
+    fn in_the_first_election_no_drift_brings_two_positions_together() {
+        let timing = Timing {
+            drift_ppm: 100_000,
+            ..Timing::of(Profile::Wan)
+        };
+        let heard = Instant::now();
+        let stands_at = |me| {
+            let turn = ElectionTimer {
+                me: NodeId(me),
+                order: [1, 2, 3, 4, 5].map(NodeId).into(),
+                heard: Some((NodeId(1), heard)),
+                helped: None,
+                pre_vote_at: None,
+                hold_off: None,
+            };
+            turn.next_election_at(&timing, None).unwrap() - heard
+        };
+
+        for earlier in 2..5 {
+            let on_slow_clock = stands_at(earlier).div_f64(0.9);
+            let on_fast_clock = stands_at(earlier + 1).div_f64(1.1);
+            assert!(on_fast_clock >= on_slow_clock + timing.heartbeat / 2);
+        }
+    }
+
+    #[test]
     fn elections_back_off_until_a_leader_makes_contact() {
-        let timing = Timing::of(Profile::Lan);
+        let timing = Timing {
+            drift_ppm: 0,
+            ..Timing::of(Profile::Lan)
+        };
         let heard = Instant::now();
         let ms = Duration::from_millis;
         let leader = NodeId(3);

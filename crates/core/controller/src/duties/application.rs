@@ -24,6 +24,18 @@ pub(crate) fn decide(view: &View<'_>, worse_since: Option<BootTime>) -> Applicat
     let (Some(site), Some(owner)) = (&view.state.application_site, deciding_node(view)) else {
         return ApplicationDecision::Stay;
     };
+
+    // Without a quorum, the owner has already taken its clients elsewhere.
+    let report = view.contact(owner).heard();
+    let own_site = report.and_then(|report| report.application_site.as_ref());
+    if let Some(to) = own_site.filter(|own_site| *own_site != site) {
+        let owner = view.name(owner);
+        return ApplicationDecision::Move(Box::new(Command::MoveApplication {
+            to: to.clone(),
+            why: format!("upstreams at {site} failed the probes of {owner} without a quorum"),
+        }));
+    }
+
     let Some(better) = better_site(view, owner) else {
         return ApplicationDecision::Stay;
     };

@@ -4,13 +4,13 @@
 use super::view::View;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use twinsite_model::spec::NodeSpec;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{
-    BootTime, DisabledRule, FloatingIpName, LONG_LEASE, LongLease, NodeId, SiteName,
+    BootTime, DisabledRule, FloatingIpName, LONG_LEASE, LongLease, NodeId, Owner, SiteName,
 };
 
 /// Time for which every quorum must have needed the owner's site. A restart of a voter is shorter.
-const NEEDED_FOR: Duration = Duration::from_secs(30);
+pub(super) const NEEDED_FOR: Duration = Duration::from_secs(30);
 
 /// Returns the voters that any node is in contact with. Each of them may take part in a failover.
 fn present_voters<'a>(view: &View<'a>) -> Vec<&'a NodeSpec> {
@@ -63,8 +63,15 @@ pub(crate) fn keepers(view: &View<'_>, owner: NodeId) -> Option<BTreeSet<NodeId>
 /// Returns the time from which an owner gets a long lease, unless a voter returns.
 pub(crate) fn due_at(view: &View<'_>, owner: NodeId) -> Option<BootTime> {
     let needed_sites = &view.leader_term.placement.needed_sites;
-    let since = needed_sites.get(view.site_of(owner)?)?;
-    Some(*since + NEEDED_FOR)
+    needed_sites.get(view.site_of(owner)?).copied()
+}
+
+/// Returns the sites of the owners whose long lease stands.
+pub(crate) fn leased_sites(view: &View<'_>) -> BTreeSet<SiteName> {
+    let leases = view.state.standing_long_leases();
+    let holders = leases.flat_map(|(_, lease)| &lease.holders);
+    let sites = holders.filter_map(|holder| view.site_of(*holder));
+    sites.cloned().collect()
 }
 
 /// Returns the time from which the owner can no longer renew its short lease by itself. For a
@@ -87,6 +94,24 @@ pub(crate) fn of_silent_holder<'a>(view: &View<'a>, ip: &FloatingIpName) -> Opti
     let mut holders = lease.holders.iter();
     let is_lost = lease.token.is_none() || holders.all(|it| is_silent(it) && !is_awaited(it));
     is_lost.then_some(lease)
+}
+
+/// Whether an owner reports that it serves, with a short lease that it may have given itself. After
+/// a cut, such a report can arrive before the first renewal.
+pub(crate) fn serves_on_own_lease(view: &View<'_>, ip: &FloatingIpName, owner: &Owner) -> bool {
+    let may_last = last_renewal(view, ip).is_some_and(|at| view.now < at + view.timing.lease);
+    let report = view.contact(owner.node).heard();
+    let held = report.and_then(|report| report.floating_ips.get(ip)?.held);
+    may_last && held == Some(owner.token)
+}
+
+/// Whether all clients may be with silent owners. The others' probes then say nothing about the
+/// upstreams that these clients use.
+pub(crate) fn may_hide_all_clients(view: &View<'_>) -> bool {
+    let is_hidden = |ip: &FloatingIpSpec| {
+        of_silent_holder(view, &ip.name).is_some_and(|lease| lease.token.is_some())
+    };
+    !view.state.long_leases.is_empty() && view.spec.service_ips().all(is_hidden)
 }
 
 /// Whether a silent owner may be using a primary Redis of which the leader sees nothing.

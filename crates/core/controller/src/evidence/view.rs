@@ -264,6 +264,9 @@ impl<'a> View<'a> {
             .unwrap_or(self.now);
         let leases = &self.leader_term.lease_manager;
         let silent_at = leases.silent_at(ip, owner, seen, self.timing);
+        if silent_at <= self.now && long_leases::serves_on_own_lease(self, ip, owner) {
+            return self.now + self.timing.renew;
+        }
 
         // While this leader was isolated, a silence said nothing about the owner. The owner of a
         // routed address may have served all the time.

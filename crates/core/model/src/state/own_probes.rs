@@ -15,7 +15,16 @@ pub struct OwnProbes {
     dissent: BTreeMap<UpstreamName, bool>,
     /// Whether the node serves under a long lease without a quorum. No verdict can follow then,
     /// and no other node places rooms.
-    pub decides_alone: bool,
+    decides_alone: bool,
+    /// The move of the application that the node has made alone, until the cluster adopts it.
+    application_move: Option<SiteChange>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct SiteChange {
+    /// The agreed site, which the node has left.
+    from: SiteName,
+    to: SiteName,
 }
 
 impl OwnProbes {
@@ -31,6 +40,30 @@ impl OwnProbes {
                 self.dissent.remove(upstream);
             }
         }
+    }
+
+    /// Records whether the node decides alone. If so, it leaves a site without a working upstream.
+    pub fn set_decides_alone(&mut self, agreed: &State, decides_alone: bool) {
+        self.decides_alone = decides_alone;
+        self.application_move
+            .take_if(|change| agreed.application_site.as_ref() != Some(&change.from));
+
+        if decides_alone
+            && let Some(from) = agreed.application_site.clone()
+            && let Some(to) = working_site(&self.apply_to(agreed))
+        {
+            self.application_move = (to != from).then_some(SiteChange { from, to });
+        }
+    }
+
+    /// Returns the site to which the node has moved the application alone.
+    pub fn application_site(&self) -> Option<&SiteName> {
+        self.application_move.as_ref().map(|change| &change.to)
+    }
+
+    /// Lets the agreed site count again, although the cluster has not adopted the node's choice.
+    pub fn forget_application_site(&mut self) {
+        self.application_move = None;
     }
 
     /// Returns the state by which the node routes.
@@ -67,10 +100,10 @@ impl OwnProbes {
             state.verdicts.insert(upstream.clone(), verdict(health));
         }
 
-        if self.decides_alone
-            && let Some(site) = working_site(&state)
+        if let Some(SiteChange { from, to }) = &self.application_move
+            && agreed.application_site.as_ref() == Some(from)
         {
-            state.application_site = Some(site);
+            state.application_site = Some(to.clone());
         }
         state
     }
@@ -98,7 +131,7 @@ mod tests {
     /// The application runs at `sbg`, whose upstreams are the healthy ones.
     fn agreed() -> State {
         let mut state = rich_state();
-        state.drains = Default::default();
+        state.drains.clear();
         state.application_site = Some(SiteName::new("sbg").unwrap());
 
         for (name, health) in [
@@ -146,7 +179,7 @@ mod tests {
     fn a_node_that_decides_alone_moves_the_application_to_its_upstreams() {
         let agreed = agreed();
         let mut probes = probes_at_gra(&agreed);
-        probes.decides_alone = true;
+        probes.set_decides_alone(&agreed, true);
         let routed = probes.apply_to(&agreed);
 
         assert_eq!(
@@ -154,6 +187,28 @@ mod tests {
             [Verdict::Healthy, Verdict::Unhealthy]
         );
         assert_eq!(routed.application_site, SiteName::new("gra").ok());
+    }
+
+    #[test]
+    fn the_application_stays_when_its_former_site_and_the_quorum_return() {
+        let mut agreed = agreed();
+        let mut probes = probes_at_gra(&agreed);
+        probes.set_decides_alone(&agreed, true);
+
+        probes.compare(&agreed, &upstream("sbg-meet-1"), Some(true));
+        for decides_alone in [true, false] {
+            probes.set_decides_alone(&agreed, decides_alone);
+            let routed = probes.apply_to(&agreed);
+            assert_eq!(routed.application_site, SiteName::new("gra").ok());
+        }
+
+        agreed.application_site = probes.application_site().cloned();
+        probes.set_decides_alone(&agreed, false);
+        assert_eq!(
+            probes.application_site(),
+            None,
+            "the cluster has adopted it"
+        );
     }
 
     #[test]

@@ -366,7 +366,17 @@ impl PeerClient {
     ) -> Result<PingResult, PeerError> {
         let request = pb::PingRequest {
             padding: vec![0; bytes],
+            measures_link: false,
         };
+        self.send_ping(to, request, timeout).await
+    }
+
+    async fn send_ping(
+        &self,
+        to: NodeId,
+        request: pb::PingRequest,
+        timeout: Duration,
+    ) -> Result<PingResult, PeerError> {
         let sent_at = Instant::now();
         let answer = self
             .call(to, CallPriority::Urgent, timeout, async |mut client| {
@@ -515,7 +525,11 @@ impl twinsite_cluster_tasks::PeerRpc for PeerClient {
     }
 
     async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {
-        let PingResult { took, clock, .. } = self.echo(to, 0, timeout).await?;
+        let request = pb::PingRequest {
+            padding: Vec::new(),
+            measures_link: true,
+        };
+        let PingResult { took, clock, .. } = self.send_ping(to, request, timeout).await?;
         if let Some(connection) = self.connections().get_mut(&(to, CallPriority::Urgent)) {
             connection.round_trip = Some(took);
             connection.clock = Some((clock, Instant::now()));

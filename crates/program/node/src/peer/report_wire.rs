@@ -29,7 +29,7 @@ use twinsite_controller::{
 };
 use twinsite_model::{
     FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId,
-    ProviderCallOutcome, RedisIncarnation, Revision, WallTime,
+    ProviderCallOutcome, RedisIncarnation, Revision, SiteName, WallTime,
 };
 
 /// Converts a node's periodic report to the leader.
@@ -94,6 +94,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
             })
             .collect(),
         site_reachable: report.site_reachable,
+        application_site: report.application_site.map(String::from),
         rooms_in_use: report
             .rooms_in_use
             .iter()
@@ -530,6 +531,10 @@ pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, Malformed
             })
             .collect::<Result<_, MalformedMessage>>()?,
         site_reachable: message.site_reachable,
+        application_site: message
+            .application_site
+            .map(|name| SiteName::new(name).map_err(|_| MalformedMessage("not the name of a site")))
+            .transpose()?,
         load: LoadView {
             rooms: message.rooms,
             tunnels: message.tunnels,

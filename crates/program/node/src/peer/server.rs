@@ -485,11 +485,16 @@ impl NodeService for NodePeerService {
         request: Request<pb::PingRequest>,
     ) -> Result<Response<pb::PingResponse>, Status> {
         let caller = self.caller(&request)?;
-        let mut padding = request.into_inner().padding;
+        let pb::PingRequest {
+            mut padding,
+            measures_link,
+        } = request.into_inner();
         padding.truncate(PADDING_BYTES_MAX);
 
         let handler = &self.deps.request_handler;
-        handler.margins.record_call(caller);
+        if measures_link {
+            handler.margins.record_call(caller);
+        }
 
         let public_addresses = handler.peers.public_addresses().of(handler.me);
         let public_addresses = public_addresses.iter().map(ToString::to_string).collect();

@@ -229,7 +229,7 @@ impl SimManagedRedis {
         self.kept.last_write(node)
     }
 
-    pub(super) fn kill_server(&self, place: usize) {
+    pub(crate) fn kill_server(&self, place: usize) {
         if let Some(at) = self.hosts[place].as_ref().and_then(|host| host.server) {
             self.servers.kill(at, false);
         }

@@ -2,6 +2,7 @@
 //! reports.
 
 use crate::evidence::grade::{Evidence, Grade};
+use crate::evidence::long_leases::NEEDED_FOR;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::SiteName;
 use twinsite_model::{BootTime, FloatingIpName, NodeId, OperationId, ProviderCallId, Token};
@@ -23,9 +24,9 @@ pub(crate) struct PlacementMemory {
     pub(crate) names: BTreeMap<FloatingIpName, NameHistory>,
     /// The addresses that their owners should announce again.
     pub(crate) unreached: BTreeSet<FloatingIpName>,
-    /// The sites that every quorum needs, each with the time since which it does.
+    /// The sites that every quorum needs, each with the time from which its owners get a long lease.
     pub(crate) needed_sites: BTreeMap<SiteName, BootTime>,
-    /// Last time at which the Redis of the meeting servers was seen to be down.
+    /// Last time at which the Redis of the upstreams was seen to be down.
     pub(crate) redis_down_at: Option<BootTime>,
     /// Addresses whose old owner an operator attested to be powered off, with the operation.
     pub(crate) attested: BTreeMap<FloatingIpName, OperationId>,
@@ -40,6 +41,14 @@ impl PlacementMemory {
     /// Records the sites that every quorum needs now.
     pub(crate) fn record_needed_sites(&mut self, now: BootTime, sites: BTreeSet<SiteName>) {
         self.needed_sites.retain(|site, _| sites.contains(site));
+        for site in sites {
+            self.needed_sites.entry(site).or_insert(now + NEEDED_FOR);
+        }
+    }
+
+    /// Records that these sites have a long lease, so an earlier leader has needed them long enough.
+    /// If a switch of the primary Redis interrupts that lease, the next one follows without a wait.
+    pub(crate) fn record_leased_sites(&mut self, now: BootTime, sites: BTreeSet<SiteName>) {
         for site in sites {
             self.needed_sites.entry(site).or_insert(now);
         }

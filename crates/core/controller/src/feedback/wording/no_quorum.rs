@@ -8,7 +8,7 @@ use crate::report::OutsideView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, RouteSpec};
-use twinsite_model::{FloatingIpName, LONG_LEASE, NodeId, State};
+use twinsite_model::{FloatingIpName, LONG_LEASE, NodeId, SiteName, State};
 
 /// The observations of a node that knows of no quorum.
 #[derive(Debug, Clone)]
@@ -100,6 +100,34 @@ impl QuorumLoss {
         let left = self.quorum_age.map(|age| LONG_LEASE.saturating_sub(age));
         let may_hold = lease.ending.is_none() && left != Some(Duration::ZERO);
         (responds && may_hold).then_some(Fate::LongLease(owner, left))
+    }
+
+    /// Words each server for writes whose nodes are missing. Only a quorum could replace it.
+    fn stranded_writers(&self, state: &State) -> Vec<String> {
+        let Some(spec) = state.spec.as_deref() else {
+            return Vec::new();
+        };
+        let is_missing = |site: &SiteName| {
+            let mut nodes = spec.nodes.iter().filter(|node| node.site == *site);
+            nodes.all(|node| !self.heard.contains(&node.id))
+        };
+
+        let routes = state.writers.iter().filter_map(|(route, writer)| {
+            let site = &spec.upstream(&writer.upstream)?.site;
+            is_missing(site).then(|| {
+                format!(
+                    "The route {route} is probably down: its writer is at {site}, and stays there"
+                )
+            })
+        });
+
+        let primary = state.redis.primary.as_ref().map(|primary| primary.node);
+        let missing_primary = primary.filter(|node| !self.heard.contains(node));
+        let redis = missing_primary.map(|node| {
+            let node = state.node_name(node);
+            format!("Redis is probably down: its primary is on {node}, and stays there")
+        });
+        routes.take(super::ITEMS_MAX).chain(redis).collect()
     }
 
     /// Words the lost quorum. Normally the leader judges which addresses are served. Without a
@@ -201,12 +229,16 @@ impl QuorumLoss {
         let has_long_lease = fates
             .iter()
             .any(|(_, fate)| matches!(fate, Fate::LongLease(..)));
+        if has_long_lease {
+            consequences.extend(self.stranded_writers(state));
+        }
+
         let remedy = if missing.is_empty() {
             "`journalctl -u twinsite-node` on their hosts shows the cause."
         } else if has_long_lease {
-            "Before then, start one of them or repair its network, and do not restart the owner's \
-             node. Only if they are lost permanently, run `twinsite recover --attest-power-off` on \
-             the owner."
+            "Before then, start one of them or repair its network. A restart of the owner's node \
+             ends the service. Only if they are lost permanently, follow the runbook to `twinsite \
+             recover`, which needs such a restart."
         } else {
             "Start them with `systemctl start twinsite-node`, or repair their network. \
              Only if they are lost permanently, run `twinsite recover` on a survivor."

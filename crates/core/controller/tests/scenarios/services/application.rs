@@ -4,7 +4,7 @@ use super::{SECOND, cluster, headline};
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, ip, move_request};
 use std::time::Duration;
 use twinsite_controller::report::ProbeReply;
-use twinsite_controller::{Headline, OperatorAction};
+use twinsite_controller::{Headline, Input, OperatorAction};
 use twinsite_model::{ClusterSpec, Command, MoveKind, MoveTarget};
 
 /// A time within which the cluster acts on a certain fault, but not on a doubtful one.
@@ -46,6 +46,18 @@ fn switch_over_to_sbg(cluster: &mut Cluster) {
     cluster.run_until("the move", |it| {
         it.owner_node() == Some(SBG_1) && it.is_settled()
     });
+}
+
+#[test]
+fn the_cluster_adopts_the_site_that_the_owner_chose_without_a_quorum() {
+    let mut cluster = one_site(|_| {});
+    for (node, expected) in [(SBG_1, "gra"), (GRA_1, "sbg")] {
+        let mut report = cluster.report(node);
+        report.application_site = "sbg".parse().ok();
+        cluster.send(Input::Report(Box::new(report)));
+        cluster.run(SOON);
+        assert_eq!(site(&cluster), expected);
+    }
 }
 
 #[test]

@@ -90,6 +90,27 @@ fn a_successor_waits_for_a_silent_owner_or_for_an_operator() {
 }
 
 #[test]
+fn an_owner_that_returns_from_a_cut_keeps_its_address_and_its_upstreams() {
+    let mut cluster = without(&[GRA_2, SBG_2]);
+    let owner = cluster.owner();
+    cluster.silent = [GRA_1].into();
+    cluster.cut_off.extend([GRA_2, SBG_1, SBG_2]);
+    cluster.run(20 * SECOND);
+    let upstream = "gra-meet-1".parse().unwrap();
+    assert_eq!(cluster.core.state.verdict(&upstream), Verdict::Healthy);
+
+    // Its first reports arrive before its first renewal.
+    cluster.silent.clear();
+    cluster.cut_off.clear();
+    cluster.loses_renewals = true;
+    cluster.run(SECOND / 10);
+    cluster.loses_renewals = false;
+    cluster.run(5 * SECOND);
+    assert_eq!(cluster.owner(), owner);
+    assert_eq!(lease(&cluster), None);
+}
+
+#[test]
 fn nodes_without_clients_do_not_outvote_the_owner() {
     let mut cluster = super::cluster(|_| {});
     cluster.silent.insert(GRA_2);

@@ -83,9 +83,10 @@ async fn warn_of_reboot(client: &Client, name: &impl std::fmt::Display, node: u6
     let v1::GetStateResponse { state, health, .. } = client.state().await.unwrap_or_default();
     if health.is_some_and(|health| is_needed_for_quorum(&health, node)) {
         anstream::eprintln!(
-            "warning: the quorum needs {name}. While it is off, no failover is possible, logins \
-             through the managed Redis and new rooms fail, and an address on a shared network is \
-             not served. First repair the voters that `twinsite status` names"
+            "warning: the quorum needs {name}. While it is off, no failover is possible. An \
+             owner with a long lease then serves for 15 minutes; `twinsite status` shows that \
+             lease. Any other owner loses the managed Redis, new rooms and an address on a shared \
+             network. First repair the voters that `twinsite status` names"
         );
     }
 

@@ -478,7 +478,7 @@ impl<'a> StatusScreen<'a> {
                 items.join(", ")
             }
         };
-        let unknown = if self.health.truths.is_empty() {
+        let unknown = if self.notice.is_some() || self.health.truths.is_empty() {
             "unknown to this node"
         } else {
             "nobody"

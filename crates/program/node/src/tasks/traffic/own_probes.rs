@@ -34,9 +34,18 @@ impl ProbeComparison {
         }
 
         let timing = timing(&node.raft);
+        let decides_alone = node.quorum.decides_alone::<TokioRuntime>(&timing);
+        self.own_probes
+            .set_decides_alone(&self.state, decides_alone);
+
+        // A leader adopts this node's site long before the lease ends, unless it has another owner.
         let long_leases = &node.quorum.long_leases;
-        self.own_probes.decides_alone = long_leases.is_held(TokioRuntime::boot_now(), &timing)
-            && !node.quorum.is_known::<TokioRuntime>(&timing);
+        let has_long_lease = long_leases.is_held(TokioRuntime::boot_now(), &timing);
+        if !has_long_lease && node.quorum.is_known::<TokioRuntime>(&timing) {
+            self.own_probes.forget_application_site();
+        }
+
+        long_leases.set_application_site(self.own_probes.application_site());
         proxy.set_own_probes(&self.own_probes);
     }
 }

@@ -44,7 +44,11 @@ enum Story {
     /// The owner is cut off from the nodes and not from its clients, and the witness returns.
     /// Later, an operator switches the owner off, and says so.
     OwnerCutOff,
-    /// The same without an operator, and with elections meanwhile. It is too long for a sweep.
+    /// The same cut is repaired.
+    OwnerReturns,
+    /// The owner's Redis restarts without a quorum. The standby then returns only briefly.
+    RedisRestarts,
+    /// The owner is cut off without an operator, and with elections meanwhile. It is too long for a sweep.
     OwnerCutOffForGood,
     /// The owner learns that its lease is ending, and nothing more.
     OwnerTurnsDeaf,
@@ -56,7 +60,7 @@ enum Story {
     RecoveryBesideOwner,
 }
 
-const SWEPT: [Story; 11] = [
+const SWEPT: [Story; 13] = [
     Story::SlowOwnerLeads,
     Story::WitnessThenSite,
     Story::SiteThenWitness,
@@ -64,6 +68,8 @@ const SWEPT: [Story; 11] = [
     Story::OwnerReboots,
     Story::OwnerHangs,
     Story::OwnerCutOff,
+    Story::OwnerReturns,
+    Story::RedisRestarts,
     Story::OwnerTurnsDeaf,
     Story::OnlyNeighbourHears,
     Story::NeighbourEndsLease,
@@ -193,6 +199,8 @@ impl Telling {
             Story::OwnerReboots => self.reboot_owner(),
             Story::OwnerHangs => self.hang_owner(),
             Story::OwnerCutOff => self.cut_owner_off_until_attested(),
+            Story::OwnerReturns => self.cut_owner_off_until_repaired(),
+            Story::RedisRestarts => self.restart_redis_without_quorum(),
             Story::OwnerCutOffForGood => self.cut_owner_off_for_good(),
             Story::OwnerTurnsDeaf => self.deafen_owner(),
             Story::OnlyNeighbourHears => self.cut_owner_of_five_off(true),
@@ -282,6 +290,39 @@ impl Telling {
         self.cut_owner_off();
         self.cluster.require_service(OWNER, 30 * SECOND);
         self.attest_power_off();
+    }
+
+    fn cut_owner_off_until_repaired(&mut self) {
+        self.cut_owner_off();
+        self.cluster.require_service(OWNER, 20 * SECOND);
+        let takeovers = self.cluster.addresses.takeovers(&self.ip).len();
+
+        for other in 1..self.cluster.nodes.len() {
+            self.set_cut(OWNER, other, false);
+        }
+        self.cluster.require_service(OWNER, SHORTENING_TIME);
+
+        let ip = self.ip.clone();
+        self.expect("the owner has never let go", 0, |it| {
+            it.addresses.takeovers(&ip).len() == takeovers
+        });
+    }
+
+    fn restart_redis_without_quorum(&mut self) {
+        self.lose(&[self.witness]);
+        self.cluster.power_loss(1);
+        self.cluster.require_service(OWNER, 10 * SECOND);
+
+        if let Some(managed) = &self.cluster.managed {
+            managed.kill_server(OWNER);
+        }
+        self.cluster.undo(OWNER, FaultRepair::StartRedis);
+        self.cluster.require_service(OWNER, 10 * SECOND);
+
+        self.start(1);
+        self.wait(12 * SECOND);
+        self.cluster.power_loss(1);
+        self.cluster.require_service(OWNER, 10 * SECOND);
     }
 
     fn cut_owner_off_for_good(&mut self) {
@@ -437,9 +478,13 @@ impl Telling {
     }
 
     fn cut(&self, one: usize, other: usize) {
+        self.set_cut(one, other, true);
+    }
+
+    fn set_cut(&self, one: usize, other: usize, is_cut: bool) {
         let [one, other] = [one, other].map(|node| self.cluster.nodes[node].id);
-        self.cluster.net.cut(one, other, true);
-        self.cluster.net.cut(other, one, true);
+        self.cluster.net.cut(one, other, is_cut);
+        self.cluster.net.cut(other, one, is_cut);
     }
 
     fn make_leader(&mut self, node: usize) {

@@ -224,11 +224,21 @@ impl Clients {
             }
 
             if now - client.waits_since > limit {
+                let connection = client.connection.as_ref().map(|(socket, node)| {
+                    let is_diverted = here().any(|process| process.diverts(socket.flow));
+                    format!(
+                        "accepted by {node} at {} ms; open: {}, bound: {}, diverted: {is_diverted}",
+                        client.opened_at / MS,
+                        socket.is_open(),
+                        socket.is_bound()
+                    )
+                });
                 return Err((
                     Rule::Served,
                     format!(
-                        "a client of {} got no reply and no reset from {entry:?}",
-                        client.ip
+                        "a client of {} got no reply and no reset from {entry:?} ({})",
+                        client.ip,
+                        connection.as_deref().unwrap_or("not connected")
                     ),
                 ));
             }
