@@ -335,18 +335,16 @@ impl RelayKernel for Host {
             .find(|it| it.flow == flow && it.is_open())
             .cloned();
 
+        // The proxy checks the lease of an attached socket, unless a provider routes its address.
+        let ip = &self.world.names[&flow.address];
+        let spec = self.world.spec.floating_ip(ip);
+        let is_routed = spec.is_some_and(|it| it.reach().is_routed());
+        let may_answer = is_routed || self.kernel.answers(ip).is_some();
+
         match socket {
             Some(socket) if socket.is_bound() => process.read(model_packet(flow, true, ACK)),
             Some(socket) if socket.is_detached.load(Ordering::Relaxed) => self.send(flow, false),
-            // The proxy checks the lease of an attached socket.
-            Some(_)
-                if self
-                    .kernel
-                    .answers(&self.world.names[&flow.address])
-                    .is_some() =>
-            {
-                self.send(flow, false);
-            }
+            Some(_) if may_answer => self.send(flow, false),
             Some(_) => {}
             None => process.read(model_packet(flow, true, RST)),
         }
