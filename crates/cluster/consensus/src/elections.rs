@@ -26,21 +26,23 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     pub(crate) async fn run_election_timer(self) {
         let mut changes = self.shared.turns.0.subscribe();
         let mut stood = None;
-        let mut was_held = false;
+        let mut was_fallback_held = false;
         while self.shared.published.stopped().is_none() {
             let turn = changes.borrow_and_update().clone();
             let timing = self.timing();
+            let is_ahead = |time: &RT::Instant| RT::Instant::now() < *time;
 
             // openraft's own timer must wait too.
-            let held_until = turn.holds_off_until(&timing);
-            let held_until = held_until.filter(|until| RT::Instant::now() < *until);
-            if held_until.is_some() || was_held {
-                self.raft().runtime_config().elect(held_until.is_none());
+            let held_until = turn.holds_off_until(&timing).filter(is_ahead);
+            let fallback_at = turn.fallback_begins_at(&timing).filter(is_ahead);
+            let waits_until = held_until.max(fallback_at);
+            if waits_until.is_some() || was_fallback_held {
+                self.raft().runtime_config().elect(waits_until.is_none());
             }
-            was_held = held_until.is_some();
+            was_fallback_held = waits_until.is_some();
 
             let silence = async {
-                match held_until.or_else(|| turn.next_election_at(&timing, stood)) {
+                match waits_until.or_else(|| turn.next_election_at(&timing, stood)) {
                     Some(at) => RT::sleep_until(at).await,
                     None => std::future::pending().await,
                 }
@@ -48,7 +50,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
             match RT::select2(changes.changed(), silence).await {
                 Select2::First(Ok(())) => {}
-                Select2::Second(()) if was_held => {}
+                Select2::Second(()) if was_fallback_held => {}
                 Select2::First(Err(_)) => return,
                 Select2::Second(()) => {
                     if self.may_stand() {

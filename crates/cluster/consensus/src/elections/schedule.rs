@@ -14,7 +14,7 @@
 //! cancels it. So each further term without a commit gets more time.
 //!
 //! Safety does not depend on the schedule. Each election starts with a pre-vote, which voters with
-//! a live leader reject. openraft's own timer remains as a fallback.
+//! a live leader reject. openraft's own timer remains as a fallback, from the node's first turn on.
 
 use openraft::AsyncRuntime;
 use rand::RngExt as _;
@@ -91,6 +91,19 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
         })
     }
 
+    /// Returns the time before which openraft's own timer must not fire. If the first node of the
+    /// order is down, that timer would let all others stand at once.
+    pub(crate) fn fallback_begins_at(&self, timing: &Timing) -> Option<Instant> {
+        let is_in_order = self.order.contains(&self.me);
+        self.first_turn(timing).filter(|_| is_in_order)
+    }
+
+    fn first_turn(&self, timing: &Timing) -> Option<Instant> {
+        let (_, heard) = self.heard?;
+        let silence = timing.election_max + timing.heartbeat;
+        Some(heard + self.after_earlier_nodes(timing, silence, timing.heartbeat))
+    }
+
     /// Returns the earliest time to stand:
     /// `last_heartbeat + election_max + heartbeat × (1 + position)`.
     ///
@@ -117,8 +130,7 @@ impl<Instant: openraft::Instant> ElectionTimer<Instant> {
         stood: Option<Instant>,
     ) -> Option<Instant> {
         let (_, heard) = self.heard?;
-        let silence = timing.election_max + timing.heartbeat;
-        let first = heard + self.after_earlier_nodes(timing, silence, timing.heartbeat);
+        let first = self.first_turn(timing)?;
 
         let behind = timing.heartbeat * self.position();
         let another = self
