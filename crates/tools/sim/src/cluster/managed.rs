@@ -275,6 +275,7 @@ impl SimManagedRedis {
             if let Some(state) = node.peek(Raft::state) {
                 self.kept
                     .check(&state, &self.servers, drift_ppm, now, oracle);
+                self.kept.follow_restart(node.id, &state, &self.servers);
             }
         }
     }

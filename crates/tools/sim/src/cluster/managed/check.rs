@@ -96,6 +96,26 @@ impl DurabilityChecker {
         self.answered.insert(by, (under, now));
     }
 
+    /// Lets a token pass to the restarted server of a node with a long lease, unless that server has
+    /// lost its data. The next appointment must still report each write that the restart has lost.
+    pub(super) fn follow_restart(&mut self, node: NodeId, state: &State, servers: &Servers) {
+        let mut leases = state.standing_long_leases();
+        let has_long_lease = leases.any(|(_, lease)| lease.holders.contains(&node));
+        let own_primary = state.redis.usable().filter(|it| it.node == node);
+        let Some(primary) = own_primary.filter(|_| has_long_lease) else {
+            return;
+        };
+
+        let with_data = address(state, node).and_then(|at| {
+            servers.with(at, |server| {
+                (!server.is_empty()).then(|| server.incarnation())
+            })
+        });
+        if let Some(incarnation) = with_data.flatten() {
+            self.incarnations.insert(primary.token, incarnation);
+        }
+    }
+
     /// Records that an operator wants this server to replace the newest primary.
     pub(super) fn record_request(&mut self, node: NodeId) {
         self.requested.insert(node, self.newest);

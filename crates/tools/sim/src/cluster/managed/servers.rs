@@ -115,6 +115,10 @@ impl Server {
         self.incarnation == incarnation && self.process.is_some()
     }
 
+    pub(crate) const fn incarnation(&self) -> RedisIncarnation {
+        self.incarnation
+    }
+
     /// Deletes the files of a stopped server.
     pub(crate) fn delete_files(&mut self) {
         self.has.clear();
