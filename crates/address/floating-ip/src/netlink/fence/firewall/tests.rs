@@ -237,7 +237,13 @@ fn addresses_are_unblocked_in_shared_transactions() {
     on_a_host("addresses_are_unblocked_in_shared_transactions", || {
         let establish =
             |n: u8| Firewall::establish(&format!("ip-{n}"), [192, 0, 2, n].into(), "lo").unwrap();
-        let firewalls: Vec<_> = (1..=60).map(establish).collect();
+        let mut firewalls: Vec<_> = (1..=60).map(establish).collect();
+
+        // Each new shared table has made the earlier verifications invalid.
+        for firewall in &mut firewalls {
+            assert!(firewall.verify().unwrap());
+        }
+
         let mut addresses: Vec<(_, WindowSource<'_>)> =
             firewalls.iter().map(|it| (it, &a_window as _)).collect();
         let generation = || read_generation(&mut firewalls[0].rule_set.lock().socket).unwrap();
