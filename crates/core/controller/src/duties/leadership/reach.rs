@@ -102,11 +102,17 @@ fn bridges_to_owner(view: &View<'_>, owner: NodeId) -> Option<Vec<NodeId>> {
         owned.any(|ip| Outside::of(view, ip).is_doubted_by(voter))
     };
     let voters = view.voters().map(|voter| voter.id);
-    Some(
-        voters
-            .filter(|it| links::reaches(view, *it, owner) && !sees_loss(*it))
-            .collect(),
-    )
+    let mut bridges: Vec<_> = voters
+        .filter(|it| links::reaches(view, *it, owner) && !sees_loss(*it))
+        .collect();
+
+    // The owner always reaches itself. As the leader, it would carry its loss into every commit.
+    let mut owned = partial_partition::owned_addresses(view, owner);
+    let may_lose_packets = owned.any(|ip| Outside::of(view, ip).shows_some_loss());
+    if may_lose_packets || bridges == [owner] {
+        bridges.retain(|bridge| *bridge != owner);
+    }
+    Some(bridges)
 }
 
 /// Returns the transfer to the best of the bridges to a node.

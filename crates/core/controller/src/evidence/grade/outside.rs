@@ -610,6 +610,12 @@ impl<'a> Outside<'a> {
         !self.observers.is_empty() && self.reached_from(Probe::Large).is_none()
     }
 
+    /// Whether only a part of the large probes of any node reaches the address.
+    pub(crate) fn shows_some_loss(&self) -> bool {
+        let mut qualities = self.observers.iter().map(|it| it.results.quality);
+        qualities.any(|quality| quality == PathQuality::Unsteady || quality.is_lossy())
+    }
+
     /// Whether a node's large probes have reached the address before, and are not good now.
     pub(crate) fn is_doubted_by(&self, node: NodeId) -> bool {
         let mut own = self.observers.iter().filter(|it| it.node.id == node);

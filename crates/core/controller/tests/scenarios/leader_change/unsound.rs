@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS};
 use std::time::Duration;
-use twinsite_controller::report::RoundTrip;
+use twinsite_controller::report::{PathQuality, RoundTrip};
 use twinsite_controller::{NodeReport, Notice};
 use twinsite_model::NodeId;
 use twinsite_model::spec::ProviderKind;
@@ -216,4 +216,22 @@ fn a_voter_with_a_closed_port_is_named_and_gets_no_leadership() {
         let expected = format!("sbg-1 runs, but its peer port {port} is closed to gra-1");
         assert!(text.title.starts_with(&expected), "{text:?}");
     }
+}
+
+#[test]
+fn an_owner_whose_probes_are_unsteady_is_no_bridge_to_itself() {
+    let mut cluster = led_by(SBG_1, None);
+    cluster.adjust_report = |report| {
+        // So far, only the pings between the leader and the owner have been unlucky.
+        for (node, peer) in [(SBG_1, GRA_1), (GRA_1, SBG_1)] {
+            if report.node == node {
+                report.links.entry(peer).or_default().is_unsteady = true;
+            }
+        }
+        for seen in report.floating_ips.values_mut() {
+            seen.observer.has_reached = true;
+            seen.observer.quality = PathQuality::Unsteady;
+        }
+    };
+    assert_eq!(target_within(&mut cluster, 6 * SECOND), None);
 }
