@@ -138,6 +138,8 @@ pub struct LinkView {
     pub loses_large_packets: bool,
     /// Whether the pings to the voter time out, while those from it arrive.
     pub is_closed: bool,
+    /// Whether the voter answers the pings, while its own no longer arrive.
+    pub lacks_calls: bool,
 }
 
 /// A time in which a node knew of no quorum and served no address. It includes a time in which the

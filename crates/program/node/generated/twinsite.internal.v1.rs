@@ -131,6 +131,9 @@ pub struct ReportedLink {
     /// Whether the pings to the voter time out, while those from it arrive.
     #[prost(bool, tag = "5")]
     pub closed: bool,
+    /// Whether the voter answers the pings, while its own no longer arrive.
+    #[prost(bool, tag = "6")]
+    pub lacks_calls: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedRoundTrip {

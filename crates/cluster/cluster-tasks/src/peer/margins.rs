@@ -74,6 +74,8 @@ struct LinkSamples {
     calls: usize,
     /// Number of unanswered pings since the voter's own last ping.
     unanswered_since_call: usize,
+    /// Number of responses since the voter's own last ping; `None` before its first.
+    answered_since_call: Option<usize>,
     /// Number of unanswered pings that followed a response, since the link was last steady.
     interruptions: usize,
     /// Time at which the last answered ping was sent.
@@ -154,6 +156,7 @@ impl Margins {
         let link = samples.links.entry(voter).or_default();
         link.unanswered = 0;
         link.calls = 0;
+        link.answered_since_call = link.answered_since_call.map(|count| count + 1);
         link.answered = link.answered.saturating_add(1);
         if link.answered >= STEADY_AFTER {
             link.interruptions = 0;
@@ -189,6 +192,7 @@ impl Margins {
         if let Some(link) = self.0.lock().links.get_mut(&node) {
             link.calls += 1;
             link.unanswered_since_call = 0;
+            link.answered_since_call = Some(0);
         }
     }
 
@@ -206,6 +210,8 @@ impl Margins {
                 is_unsteady: link.interruptions >= INTERRUPTIONS_MIN,
                 loses_large_packets: samples.behind_black_hole.contains(voter),
                 is_closed: link.is_closed(),
+                // Both ends ping at the same interval.
+                lacks_calls: link.answered_since_call > Some(1),
             };
             (*voter, view)
         });

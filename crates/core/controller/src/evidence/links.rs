@@ -65,6 +65,12 @@ pub(crate) fn reaches(view: &View<'_>, voter: NodeId, node: NodeId) -> bool {
     voter == node || (is_answered && fault(view, voter, node).is_none())
 }
 
+/// Whether a node answers a voter's pings, while its own calls no longer reach that voter.
+pub(crate) fn lacks_calls(view: &View<'_>, voter: NodeId, node: NodeId) -> bool {
+    let report = view.report_of_any_incarnation(voter);
+    report.is_some_and(|report| link(report, node).lacks_calls)
+}
+
 /// Whether a node has certainly answered a ping that a voter sent after `time`.
 pub(crate) fn is_answered_after(
     view: &View<'_>,

@@ -35,15 +35,18 @@ pub(crate) fn around(view: &View<'_>, node: NodeId) -> Option<PartialPartition> 
     let shared_deadline = silent_since + 2 * view.timing.lease;
     let routed_deadline = silent_since + view.timing.detection_time();
 
-    // A node that only answers pings would send the leadership in circles.
-    let answers_leader = links::is_answered_after(view, view.leader, node, silent_since);
-    if view.now >= routed_deadline || answers_leader {
+    // A node whose pings pass in both directions has a link, and would send the leadership in
+    // circles. But a firewall may stop only the calls to the leader.
+    let is_linked_to_leader = links::is_answered_after(view, view.leader, node, silent_since)
+        && !links::lacks_calls(view, view.leader, node);
+    if view.now >= routed_deadline || is_linked_to_leader {
         return None;
     }
 
     let bridges = bridges_to(view, node);
     let lacks_link = |voter: NodeId| {
-        let may_reach = bridges.contains(&voter) || links::reaches(view, voter, node);
+        let is_linked = links::reaches(view, voter, node) && !links::lacks_calls(view, voter, node);
+        let may_reach = bridges.contains(&voter) || is_linked;
         voter == view.leader || (view.report_of_any_incarnation(voter).is_some() && !may_reach)
     };
     let without_link = view.voters().filter(|voter| lacks_link(voter.id));
@@ -75,6 +78,7 @@ pub(crate) fn bridges_to(view: &View<'_>, node: NodeId) -> Vec<NodeId> {
             && view.report_of_any_incarnation(*voter).is_some()
             && links::is_answered_after(view, *voter, node, silent_since)
             && links::fault(view, *voter, node).is_none()
+            && !links::lacks_calls(view, *voter, node)
     };
     view.voters().map(|it| it.id).filter(is_bridge).collect()
 }

@@ -65,6 +65,7 @@ fn report() -> Vec<u8> {
             unsteady: true,
             loses_large_packets: true,
             closed: true,
+            lacks_calls: true,
         }],
         has_upstreams: true,
         upstreams: vec![pb::ReportedUpstream {

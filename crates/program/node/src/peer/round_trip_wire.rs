@@ -37,6 +37,7 @@ pub(super) fn links_to_pb(all: &BTreeMap<NodeId, LinkView>) -> Vec<pb::ReportedL
         unsteady: link.is_unsteady,
         loses_large_packets: link.loses_large_packets,
         closed: link.is_closed,
+        lacks_calls: link.lacks_calls,
     });
     messages.collect()
 }
@@ -48,6 +49,7 @@ pub(super) fn links(messages: &[pb::ReportedLink]) -> BTreeMap<NodeId, LinkView>
             is_unsteady: message.unsteady,
             loses_large_packets: message.loses_large_packets,
             is_closed: message.closed,
+            lacks_calls: message.lacks_calls,
         };
         (NodeId(message.voter), link)
     });

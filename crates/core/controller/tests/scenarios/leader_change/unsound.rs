@@ -156,6 +156,19 @@ fn an_owner_that_only_answers_pings_is_replaced() {
 }
 
 #[test]
+fn a_leader_that_only_the_owner_cannot_call_hands_over() {
+    let mut cluster = led_by(SBG_1, Some(ProviderKind::Ovh));
+    cluster.silent.insert(GRA_1);
+    cluster.adjust_report = |report| {
+        let link = report.links.entry(GRA_1).or_default();
+        link.answered_age = Some(Duration::ZERO);
+        link.lacks_calls = report.node == SBG_1;
+    };
+    assert_eq!(target_within(&mut cluster, SECOND / 2), Some(WITNESS));
+    assert_eq!(cluster.owner_node(), Some(GRA_1));
+}
+
+#[test]
 fn a_leader_hands_over_to_reach_the_only_standby_that_could_serve() {
     let mut cluster = led_by(WITNESS, None);
     cluster.network.far_observer = Some(WITNESS);
