@@ -4,8 +4,10 @@
 
 mod deploy;
 mod field;
+mod hosters;
 mod hosts;
 mod names;
+mod transit;
 mod tutorial;
 mod upgrade;
 

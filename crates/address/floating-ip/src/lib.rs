@@ -29,7 +29,8 @@ pub use netlink::{
 };
 pub use netlink::{
     HandshakeHold, IceCheck, IceCheckReader, RelayDevice, RuleComments, client_path,
-    is_virtual_machine, last_ack_age, open_connections, probe_client, relay_obstacle,
+    established_peers, is_virtual_machine, last_ack_age, open_connections, probe_client,
+    relay_obstacle,
 };
 pub use provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,

@@ -40,8 +40,8 @@ pub(crate) use inspect::client_path::DISTANT_CLIENTS;
 pub use inspect::client_path::{ClientPath, NetworkReading, client_path, is_beyond_router};
 pub use inspect::listeners::{HostListener, HostListeners, Program};
 pub use inspect::open_connections::{
-    OpenConnection, abort_connections, abort_listeners, last_ack_age, open_connections,
-    sending_connections,
+    OpenConnection, abort_connections, abort_listeners, established_peers, last_ack_age,
+    open_connections, sending_connections,
 };
 pub use inspect::preflight::{
     ExpectedHolder, HostFinding, is_virtual_machine, obstacle, preflight_check,

@@ -6572,6 +6572,12 @@ pub struct CheckHostsResponse {
     /// The internal ports that twinsite's firewall does not close, one line for each cause. Another firewall may close them.
     #[prost(string, repeated, tag = "4")]
     pub open_ports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What protects the traffic to upstreams and Redis servers on other hosts.
+    #[prost(enumeration = "Encryption", tag = "5")]
+    pub encryption: i32,
+    /// The exceptions of `ENCRYPTION_INCOMPLETE`, one line each.
+    #[prost(string, repeated, tag = "6")]
+    pub unencrypted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// How a timing profile suits the measurements.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6691,6 +6697,12 @@ pub struct HostCheck {
     /// The failed entries of `peer_probes` whose host has refused the connection. The path to it is open.
     #[prost(string, repeated, tag = "20")]
     pub refusing_peers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What still connects to other hosts directly, although the nodes carry that traffic. One line each.
+    #[prost(string, repeated, tag = "21")]
+    pub direct_connections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The upstreams whose host names lead this node's clear text to a public address, one line each.
+    #[prost(string, repeated, tag = "22")]
+    pub exposed_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The state of twinsite's firewall on a host.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6710,6 +6722,43 @@ pub struct TestDelivery {
     /// Empty if it was delivered.
     #[prost(string, tag = "2")]
     pub error: ::prost::alloc::string::String,
+}
+/// The protection of the traffic between the hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Encryption {
+    /// The node's version does not report it.
+    Unspecified = 0,
+    /// Nothing needs the nodes' encryption: the addresses are private, or the upstreams have verified TLS.
+    NotNeeded = 1,
+    /// The nodes encrypt all traffic that needs it.
+    Complete = 2,
+    /// Some traffic to a public address is unprotected, or may be.
+    Incomplete = 3,
+}
+impl Encryption {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ENCRYPTION_UNSPECIFIED",
+            Self::NotNeeded => "ENCRYPTION_NOT_NEEDED",
+            Self::Complete => "ENCRYPTION_COMPLETE",
+            Self::Incomplete => "ENCRYPTION_INCOMPLETE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ENCRYPTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "ENCRYPTION_NOT_NEEDED" => Some(Self::NotNeeded),
+            "ENCRYPTION_COMPLETE" => Some(Self::Complete),
+            "ENCRYPTION_INCOMPLETE" => Some(Self::Incomplete),
+            _ => None,
+        }
+    }
 }
 /// Whether a cluster supports a timing profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

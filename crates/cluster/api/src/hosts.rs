@@ -1,5 +1,7 @@
 //! Compares the nodes' reports about their hosts. A node without a report is ignored.
 
+pub(crate) mod encryption;
+
 use crate::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::spec::{NodeSpec, RouteSpec, UpstreamSpec};

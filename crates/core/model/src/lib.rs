@@ -21,6 +21,7 @@ pub mod spec;
 pub mod state;
 pub mod time;
 pub mod timing;
+pub mod transit;
 
 pub use apply::Refusal;
 pub use apply::{ApplyResult, DrillBlock, Effect};

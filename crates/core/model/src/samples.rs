@@ -12,6 +12,7 @@ mod move_results;
 mod one_site;
 mod requests;
 mod states;
+mod transit;
 mod web;
 
 pub(crate) use acme::*;
@@ -739,6 +740,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         .chain([command_with_meeting_server()])
         .chain(kinds::commands())
         .chain(long_leases::commands())
+        .chain(transit::commands())
         .map(proposal)
         .chain([("resume-if-unchanged", conditional_proposal())])
         .collect()

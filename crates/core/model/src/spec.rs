@@ -171,8 +171,11 @@ impl ClusterSpec {
     }
 
     /// Whether it uses a setting that the previous release cannot read.
-    pub(crate) const fn needs_newest_format(&self) -> bool {
-        self.policy.one_site || self.media.server.is_some()
+    pub(crate) fn needs_newest_format(&self) -> bool {
+        self.policy.one_site
+            || self.policy.encrypt_private
+            || self.media.server.is_some()
+            || self.upstreams.iter().any(|upstream| upstream.clear_text)
     }
 
     /// Whether any node serves clients over TLS.

@@ -10,7 +10,7 @@ pub use crate::config::providers::{ProvidersConfig, name_server};
 
 use crate::exclusions_file;
 use crate::known_spec::KnownSpec;
-use crate::redis_settings::EndpointSettings;
+use crate::redis_settings::PrimarySource;
 use crate::service_manager;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -473,7 +473,7 @@ fn own_entry(
         }
     }
 
-    if node.redis.is_some() && EndpointSettings::of(spec).is_none() {
+    if node.redis.is_some() && PrimarySource::of(spec).is_none() {
         let problem = format!(
             "{} names no Redis; write `url`, [redis.sentinel] or [[redis.server]] into the \
              specification, or remove [redis] from this file",

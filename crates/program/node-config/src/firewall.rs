@@ -5,17 +5,33 @@
 
 mod ssh;
 
-use std::collections::BTreeSet;
+use crate::checksum_file;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec, UpstreamSpec};
-use twinsite_model::{ClusterSpec, UpstreamName};
+use twinsite_model::{ClusterSpec, UpstreamName, transit};
 
 /// The table of the rules, in the family `inet`.
 pub const TABLE: &str = "twinsite_host";
 /// The file beside `node.toml` that has the operator's own rules.
 pub const ADDITIONS_FILE: &str = "firewall.nft";
+
+/// Matches the first packet of a connection, so that a change of the rules ends no open one.
+const NEW_CONNECTION: &str = "tcp flags & (syn | ack) == syn";
+/// The file in the data directory that [`record_transit_only`] writes.
+const TRANSIT_ONLY_FILE: &str = "transit-only";
+
+/// Records that no node connects directly any more to a port that transit reaches.
+pub fn record_transit_only(data: &Path) -> io::Result<()> {
+    checksum_file::write(data, TRANSIT_ONLY_FILE, "true")
+}
+
+pub fn is_transit_only(data: &Path) -> bool {
+    data.join(TRANSIT_ONLY_FILE).exists()
+}
 
 /// What only a node's own host knows. The default suits a command on another machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,6 +43,8 @@ pub struct HostFacts {
     pub upstreams: BTreeSet<UpstreamName>,
     /// The addresses at which the node listens in place of its `public_addresses`, behind NAT.
     pub inner_addresses: Vec<IpAddr>,
+    /// See [`record_transit_only`].
+    pub is_transit_only: bool,
 }
 
 impl HostFacts {
@@ -56,6 +74,8 @@ pub struct HostRules {
     /// The addresses at which clients use a port that is restricted at all other addresses.
     exceptions: BTreeSet<SocketAddr>,
     restricted: Vec<RestrictedPort>,
+    /// The restricted ports that transit reaches, with the addresses of the nodes that use it.
+    carried: BTreeMap<u16, BTreeSet<IpAddr>>,
     label: RulesLabel,
 }
 
@@ -66,6 +86,8 @@ pub struct RulesLabel {
     pub host: u32,
     /// Checksum of all that follows from the specification.
     pub content: u32,
+    /// Checksum of the ports that are closed to other nodes too. Only the host itself can know them.
+    pub carried: Option<u32>,
     /// Whether the node may replace the rules. Other rules may have been edited by hand.
     pub is_managed: bool,
 }
@@ -74,19 +96,24 @@ impl fmt::Display for RulesLabel {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keeper = if self.is_managed { "managed" } else { "manual" };
         let Self { host, content, .. } = self;
-        write!(formatter, "rules {host:08x} {content:08x} {keeper}")
+        write!(formatter, "rules {host:08x} {content:08x} {keeper}")?;
+        self.carried
+            .map_or(Ok(()), |it| write!(formatter, " {it:08x}"))
     }
 }
 
 impl RulesLabel {
     /// Returns `None` for any other comment.
     pub fn read(comment: &str) -> Option<Self> {
-        let ["rules", host, content, keeper] = comment.split(' ').collect::<Vec<_>>()[..] else {
+        let words: Vec<_> = comment.split(' ').collect();
+        let ["rules", host, content, keeper, ref rest @ ..] = words[..] else {
             return None;
         };
+
         Some(Self {
             host: u32::from_str_radix(host, 16).ok()?,
             content: u32::from_str_radix(content, 16).ok()?,
+            carried: rest.first().and_then(|it| u32::from_str_radix(it, 16).ok()),
             is_managed: keeper == "managed",
         })
     }
@@ -120,7 +147,16 @@ impl HostRules {
             addresses.map(|address| SocketAddr::new(*address, *port))
         });
         let own = node.http.iter().chain(&node.https).copied().chain(of_names);
-        Self::new(spec, node.name.as_str(), restricted, own)
+        let mut rules = Self::new(spec, node.name.as_str(), restricted, own);
+
+        if facts.is_transit_only {
+            rules.carried = carried_ports(spec, node, facts);
+            let lines = rules.carried.iter();
+            let lines = lines.map(|(port, callers)| format!("{port} {}", words(callers)));
+            let checksum = crc32c::crc32c(words(lines).as_bytes());
+            rules.label.carried = Some(checksum).filter(|_| !rules.carried.is_empty());
+        }
+        rules
     }
 
     /// Returns the rules for a host that has an upstream, and no node.
@@ -157,12 +193,14 @@ impl HostRules {
         let label = RulesLabel {
             host: crc32c::crc32c(format!("{} {name}", spec.cluster).as_bytes()),
             content: crc32c::crc32c(content.as_bytes()),
+            carried: None,
             is_managed: false,
         };
         Self {
             nodes,
             exceptions,
             restricted,
+            carried: BTreeMap::new(),
             label,
         }
     }
@@ -179,6 +217,7 @@ impl HostRules {
     pub fn sparing_ssh(mut self) -> Self {
         let ports = ssh::ports(Path::new("/etc"));
         self.restricted.retain(|it| !ports.contains(&it.port));
+        self.carried.retain(|port, _| !ports.contains(port));
         self
     }
 
@@ -232,8 +271,52 @@ impl HostRules {
                 lines.push(rule + " drop");
             }
         }
+
+        for (port, callers) in &self.carried {
+            lines.push("# Other nodes reach this port through this host's node.".to_owned());
+            let (ipv4, ipv6): (Vec<&IpAddr>, Vec<_>) = callers.iter().partition(|it| it.is_ipv4());
+            for (family, callers) in [("ip", ipv4), ("ip6", ipv6)] {
+                if !callers.is_empty() {
+                    let callers = words(callers);
+                    lines.push(format!(
+                        "tcp dport {port} {family} saddr {{ {callers} }} {NEW_CONNECTION} drop"
+                    ));
+                }
+            }
+        }
         format!("  chain input {{\n    {}\n  }}\n", lines.join("\n    "))
     }
+}
+
+/// Returns the restricted ports of a node's host that some nodes reach only by transit, with the
+/// addresses of those nodes.
+fn carried_ports(
+    spec: &ClusterSpec,
+    host: &NodeSpec,
+    facts: &HostFacts,
+) -> BTreeMap<u16, BTreeSet<IpAddr>> {
+    let upstreams = spec.upstreams.iter();
+    let upstreams = upstreams.filter(|it| facts.has_upstream(spec, host, it));
+    let upstreams =
+        upstreams.filter_map(|it| Some((upstream_restriction(it)?.port, it.address.clone())));
+    let redis = spec.redis_server(host.id);
+    let redis = redis.map(|it| (it.address.port(), it.address.to_string()));
+
+    let ways = transit::targets(spec);
+    let mut carried = BTreeMap::new();
+    for (port, address) in upstreams.chain(redis) {
+        let way = ways.get(&address).and_then(Option::as_ref);
+        let uses_transit = |node: &&NodeSpec| way.is_some_and(|it| !it.nodes.contains(&node.id));
+        let callers = spec.nodes.iter().filter(uses_transit);
+        let callers: BTreeSet<_> = callers.flat_map(|node| spec.addresses_of(node)).collect();
+
+        // Upstreams at different addresses may share a port.
+        let common = carried.entry(port).or_insert_with(|| callers.clone());
+        common.retain(|address| callers.contains(address));
+    }
+
+    carried.retain(|_, callers| !callers.is_empty());
+    carried
 }
 
 /// Returns `None` for a Unix socket.
@@ -317,6 +400,7 @@ mod tests {
             metrics: None,
             upstreams: [spec.upstreams[0].name.clone()].into(),
             inner_addresses: vec![[172, 31, 0, 5].into()],
+            is_transit_only: false,
         };
         let table = HostRules::of_node(&spec, &spec.nodes[0], &facts).table();
         let accepts = table.find("ip daddr 172.31.0.5 tcp dport 80 accept");
@@ -324,10 +408,31 @@ mod tests {
         assert!(accepts.is_some() && accepts < drops, "{table}");
     }
 
+    #[test]
+    fn a_carried_port_closes_to_other_nodes_once_none_connects_directly() {
+        let mut spec = example();
+        spec.upstreams[0].address = format!("{}:8080", spec.nodes[0].peer.ip());
+        let closes = |spec: &ClusterSpec, is_transit_only| {
+            let facts = HostFacts {
+                is_transit_only,
+                ..HostFacts::default()
+            };
+            let rules = HostRules::of_node(spec, &spec.nodes[0], &facts);
+            let is_closed = rules.table().contains("tcp dport 8080 ip saddr { ");
+            assert_eq!(rules.label().carried.is_some(), is_closed);
+            is_closed
+        };
+        assert!(!closes(&spec, true));
+
+        spec.policy.encrypt_private = true;
+        assert!(!closes(&spec, false));
+        assert!(closes(&spec, true));
+    }
+
     proptest! {
         #[test]
-        fn a_label_is_read_back(host: u32, content: u32, is_managed: bool) {
-            let label = RulesLabel { host, content, is_managed };
+        fn a_label_is_read_back(host: u32, content: u32, carried: Option<u32>, is_managed: bool) {
+            let label = RulesLabel { host, content, carried, is_managed };
             prop_assert_eq!(RulesLabel::read(&label.to_string()), Some(label));
         }
 

@@ -8,7 +8,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
-use twinsite_model::{ClusterSpec, NodeId};
+use twinsite_model::transit::{self, TransitPlan};
+use twinsite_model::{ClusterSpec, Format, NodeId};
 
 /// File in the data directory.
 const FILE: &str = "redis-endpoint";
@@ -28,6 +29,21 @@ pub enum PrimarySource {
     },
 }
 
+impl PrimarySource {
+    /// Returns `None` if the specification names no Redis.
+    pub fn of(spec: &ClusterSpec) -> Option<Self> {
+        match (spec.redis.sentinel.clone(), spec.redis.url.clone()) {
+            (Some(sentinel), _) => Some(Self::Sentinels {
+                name: sentinel.name,
+                addresses: sentinel.addresses,
+            }),
+            (None, Some(url)) => Some(Self::Url(url)),
+            (None, None) if spec.redis.servers.is_empty() => None,
+            (None, None) => Some(Self::Cluster),
+        }
+    }
+}
+
 /// The part of the specification that an endpoint needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointSettings {
@@ -40,23 +56,16 @@ pub struct EndpointSettings {
     pub permit: Duration,
     /// The voters and their peer addresses.
     pub voters: Vec<(NodeId, SocketAddr)>,
+    /// How the managed servers are reached; `None` while some node may lack transit.
+    #[serde(default)]
+    pub transit: Option<TransitPlan>,
 }
 
 impl EndpointSettings {
-    /// The settings of a specification; none if it names no Redis.
-    pub fn of(spec: &ClusterSpec) -> Option<Self> {
-        let source = match (spec.redis.sentinel.clone(), spec.redis.url.clone()) {
-            (Some(sentinel), _) => PrimarySource::Sentinels {
-                name: sentinel.name,
-                addresses: sentinel.addresses,
-            },
-            (None, Some(url)) => PrimarySource::Url(url),
-            (None, None) if spec.redis.servers.is_empty() => return None,
-            (None, None) => PrimarySource::Cluster,
-        };
-
+    /// The settings for the host of the node `me`; none if the specification names no Redis.
+    pub fn of(spec: &ClusterSpec, me: NodeId, format: Format) -> Option<Self> {
         Some(Self {
-            source,
+            source: PrimarySource::of(spec)?,
             patience: spec.redis.timeout.0,
             serve_stale: spec.redis.serve_stale.map(|duration| duration.0),
             permit: spec.timing().permit(),
@@ -66,6 +75,7 @@ impl EndpointSettings {
                 .filter(|node| node.kind.votes())
                 .map(|node| (node.id, node.peer))
                 .collect(),
+            transit: transit::is_supported(format).then(|| TransitPlan::of_redis(spec, me)),
         })
     }
 

@@ -68,7 +68,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
 
         // The guardian takes no part in the consensus. It calls the nodes with its node's
         // certificate.
-        let peers = connect_without_state(&loaded, credentials, &stop)?;
+        let (peers, _) = connect_without_state(&loaded, credentials, &stop)?;
         // These pings tell systemd's watchdog that this thread still runs.
         tokio::spawn(service_manager::send_watchdog_pings().boxed());
         // Any voter may lead when a release is due. These tasks keep the connections open and the

@@ -19,6 +19,7 @@ mod route_wire;
 mod server;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod transit_links;
 mod wire;
 
 pub use alarms::{OpenAlarm, SentMessages};

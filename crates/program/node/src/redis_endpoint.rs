@@ -18,8 +18,9 @@ use tokio::runtime::{Builder, LocalOptions};
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{NodeRuntime, renew_from_peers};
 use twinsite_consensus::TokioRuntime;
+use twinsite_model::Format;
 use twinsite_node_config::config::{self, HostConfig, RedisEndpointConfig};
-use twinsite_node_config::live_credentials;
+use twinsite_node_config::live_credentials::{self, LiveCredentials};
 use twinsite_node_config::redis_settings::{EndpointSettings, PrimarySource};
 use twinsite_node_config::telemetry::LogFormat;
 use twinsite_node_config::{service_manager, telemetry};
@@ -94,8 +95,8 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
     let file = loaded.node.cluster_file.clone();
     let socket = redis_protocol::socket(&loaded.node.data);
     let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
-    let settings =
-        EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
+    let of_new_cluster = || EndpointSettings::of(&loaded.spec, loaded.me.id, Format::NEWEST);
+    let settings = EndpointSettings::read(&loaded.node.data).or_else(of_new_cluster);
     let missing = "the specification has no Redis; add a [redis] section with `twinsite apply`";
     let settings = settings.ok_or_else(|| NodeError::Usage(missing.to_owned()))?;
 
@@ -104,7 +105,8 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
     if let (Err(error), PrimarySource::Cluster) = (&peers, &settings.source) {
         tracing::warn!(
             %error,
-            "no certificate: commands will wait while the node of this host restarts"
+            "no certificate: commands will wait while the node of this host restarts, and a Redis \
+             that needs encryption is not reached"
         );
     }
 
@@ -171,7 +173,10 @@ fn acquire_instance_lock(data: &Path) -> Result<File, NodeError> {
 
 /// Creates a peer client with the certificate of this host's node. Without it, only that node can
 /// grant permits.
-fn connect_peers(loaded: &HostConfig, stop: &CancellationToken) -> Result<PeerClient, NodeError> {
+fn connect_peers(
+    loaded: &HostConfig,
+    stop: &CancellationToken,
+) -> Result<(PeerClient, LiveCredentials), NodeError> {
     Ok(connect_without_state(
         loaded,
         live_credentials::load(loaded)?,

@@ -43,6 +43,8 @@ pub(crate) struct RedisEndpointMessage {
     pub upto: Option<WireToken>,
     /// The endpoint's counters, sent every second.
     pub counts: Option<RedisEndpointStats>,
+    /// Whether the endpoint's new connections follow the plan of transit. It comes with the counters.
+    pub uses_transit: bool,
 }
 
 /// A token: generation and epoch.

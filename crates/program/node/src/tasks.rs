@@ -13,6 +13,7 @@
 //! | `proposer` | commits a command through the leader |
 //! | `address` | holds floating IPs: guardian, kernel, providers, and the path to the clients |
 //! | `traffic` | connects the proxy with upstreams, rooms, media, Redis and certificates |
+//! | `transit` | carries the traffic of other hosts to upstreams and Redis, in the nodes' TLS |
 //! | `monitor` | this node's reports, faults, readiness, metrics and notifications |
 //! | `servers` | all listeners except the proxy's |
 //! | `api` | the backend of the public API |
@@ -40,6 +41,7 @@ mod servers;
 mod shared;
 mod task_set;
 mod traffic;
+mod transit;
 mod urgent;
 
 pub use address::floating_ip_deps::may_hold;
@@ -52,6 +54,7 @@ pub use api::convert::{explanation, plan};
 pub use api::health::reported_health;
 pub use drills::coordinator::DrillCoordinator;
 pub use host_setup::host_facts::inspect_host;
+pub use host_setup::ports::local_address;
 pub use monitor::notifications::{
     SharedAlarmTracker, notification_text, problem_messages, test_message,
 };
@@ -63,6 +66,7 @@ pub(crate) use servers::renewal::connect_without_state;
 pub use traffic::redis::{
     credentials as redis_credentials, failure as redis_failure, managed as redis_server,
 };
+pub use transit::direct::exposed_names;
 pub use twinsite_cluster_tasks::TaskStatus;
 
 /// This node's handle to the consensus.

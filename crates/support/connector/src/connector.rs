@@ -7,6 +7,7 @@ use crate::proxy_header::{self, ClientEndpoints};
 use crate::source::{self, Source};
 use crate::stream::{Socket, Stream};
 use crate::target::ConnectTarget;
+use crate::transit::{self, Patience, Route, TransitClient};
 use crate::trust::TlsConfigCache;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::io;
@@ -16,6 +17,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
+use tokio_util::either::Either;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{ProxyProtocol, UpstreamProtocol, unix_socket};
 
@@ -85,6 +87,8 @@ pub struct Connector {
     source: Source,
     trust: TlsConfigCache,
     discovered: Http2SupportCache,
+    /// Set if the targets are the cluster's upstreams or Redis servers.
+    transit: Option<TransitClient>,
 }
 
 impl Connector {
@@ -93,6 +97,22 @@ impl Connector {
         Self {
             dial,
             ..Self::default()
+        }
+    }
+
+    /// Creates a connector for clients' traffic to upstreams. It uses transit where the plan has it.
+    pub fn for_requests(dial: DialMap) -> Self {
+        Self {
+            transit: Some(TransitClient::new(Patience::Waits)),
+            ..Self::new(dial)
+        }
+    }
+
+    /// Like [`Self::for_requests`], but does not wait for a restarting node.
+    pub fn for_probes(dial: DialMap) -> Self {
+        Self {
+            transit: Some(TransitClient::new(Patience::GivesUp)),
+            ..Self::new(dial)
         }
     }
 
@@ -141,7 +161,7 @@ impl Connector {
     }
 
     /// Opens a connection and returns it with its HTTP version. `timeout` limits all steps
-    /// together.
+    /// together. With transit, it limits each round trip.
     ///
     /// # Errors
     ///
@@ -163,17 +183,20 @@ impl Connector {
         purpose: Purpose,
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
-        let deadline = Instant::now() + timeout;
+        let mut deadline = Instant::now() + timeout;
+        let transit = self.transit.as_ref();
         let mut opener = SocketOpener {
             dial: &self.dial,
             source: self.source,
             target,
             addresses: Vec::new(),
+            transit: transit.and_then(|it| Some((it, transit::route_to(&target.address)?))),
             client,
             purpose,
         };
 
-        if unix_socket(&target.address).is_none() {
+        // With transit, the node at the target's site resolves the name.
+        if unix_socket(&target.address).is_none() && opener.transit.is_none() {
             let addresses = DnsCache::shared()
                 .resolve(&target.address, self.retention, timeout)
                 .await;
@@ -181,9 +204,22 @@ impl Connector {
                 host: target.host().to_owned(),
                 why,
             })?;
+            if self.transit.is_some() {
+                for address in &mut opener.addresses {
+                    *address = source::without_hairpin(*address);
+                }
+            }
         }
 
-        let connected = match timeout_at(deadline, opener.open(timeout)).await {
+        let opened = if opener.transit.is_some() {
+            let opened = opener.open(timeout).await;
+            deadline = Instant::now() + timeout;
+            Ok(opened)
+        } else {
+            timeout_at(deadline, opener.open(timeout)).await
+        };
+
+        let connected = match opened {
             Ok(Ok(stream)) => {
                 let handshake = self.handshake(stream, target, &opener, purpose, timeout);
                 timeout_at(deadline, handshake)
@@ -267,15 +303,24 @@ struct SocketOpener<'a> {
     source: Source,
     target: &'a ConnectTarget,
     addresses: Vec<SocketAddr>,
+    transit: Option<(&'a TransitClient, Route)>,
     client: Option<ClientEndpoints>,
     purpose: Purpose,
 }
 
 impl SocketOpener<'_> {
     async fn open(&self, timeout: Duration) -> Result<Socket, ConnectError> {
-        let mut socket = match unix_socket(&self.target.address) {
-            Some(path) => Socket::Right(connect_unix(path).await?),
-            None => {
+        let mut socket = match (&self.transit, unix_socket(&self.target.address)) {
+            (Some((client, route)), _) => {
+                let stream = Box::pin(client.connect(route, self.purpose, timeout)).await?;
+                let socket = Socket::Right(Either::Right(stream));
+                if self.purpose == Purpose::Probe {
+                    return Ok(socket);
+                }
+                socket
+            }
+            (None, Some(path)) => Socket::Right(Either::Left(connect_unix(path).await?)),
+            (None, None) => {
                 let stream = match *self.addresses {
                     [only] => {
                         connect_address(self.dial.resolve(only), self.source, self.purpose).await?
@@ -310,6 +355,7 @@ impl SocketOpener<'_> {
             socket
                 .write_all(&proxy_header::encode(version, client)?)
                 .await?;
+            socket.flush().await?;
         }
         Ok(socket)
     }

@@ -16,6 +16,7 @@
 //! | `request` | one HTTP request on a connection of its own |
 //! | `shortage` | failures for lack of ports or descriptors on this host |
 //! | [`source`] | the source address that the other hosts' firewalls admit |
+//! | [`transit`] | encrypted connections through a node at the target's host or site |
 //! | `connector` | combines these to open a [`Stream`] |
 //! | [`http_server`] | the counterpart of `request`: a small server for metrics and the console |
 
@@ -32,6 +33,7 @@ mod shortage;
 pub mod source;
 mod stream;
 mod target;
+pub mod transit;
 mod trust;
 
 pub use connector::{ConnectError, Connector, HttpVersion, Purpose};
@@ -41,6 +43,6 @@ pub use pem::{key_problem, pem_problem};
 pub use proxy_header::ClientEndpoints;
 pub use request::{Io, RequestError, fetch, send_request, start_tls};
 pub use shortage::LocalShortage;
-pub use stream::{Socket, Stream};
+pub use stream::{Socket, Stream, ends_at_target_host, tcp_connection};
 pub use target::ConnectTarget;
 pub use trust::{TlsSetupError, accept_any_certificate, client_config, crypto_provider};

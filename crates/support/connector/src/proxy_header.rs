@@ -1,6 +1,6 @@
 //! The PROXY protocol header, which names the client of a connection to an upstream.
 
-use crate::stream::Socket;
+use crate::stream::{Socket, tcp_connection};
 use ppp::{v1, v2};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -18,9 +18,7 @@ pub struct ClientEndpoints {
 impl ClientEndpoints {
     /// Returns the ends of a TCP connection whose client is this node.
     pub(crate) fn of_own(socket: &Socket) -> Option<Self> {
-        let Socket::Left(stream) = socket else {
-            return None;
-        };
+        let stream = tcp_connection(socket)?;
         Some(Self {
             source: stream.local_addr().ok()?,
             destination: stream.peer_addr().ok()?,

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 
-/// A resource of this host that is used up.
+/// A resource that a connection needs, and that this host lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LocalShortage {
     /// Ephemeral ports, towards one address.
@@ -19,6 +19,14 @@ pub enum LocalShortage {
     /// File descriptors.
     #[error("this node has no free file descriptor")]
     Descriptors,
+    /// The node through which the target is reached. It may be restarting.
+    #[error("the node at its site takes no connection")]
+    Transit,
+}
+
+/// Returns the error that stands for [`LocalShortage::Transit`].
+pub(crate) fn transit_is_unavailable() -> ConnectError {
+    io::Error::new(ErrorKind::ResourceBusy, LocalShortage::Transit).into()
 }
 
 impl ConnectError {
@@ -29,6 +37,7 @@ impl ConnectError {
         };
         match (error.kind(), error.raw_os_error()) {
             (ErrorKind::AddrNotAvailable, _) => Some(LocalShortage::Ports),
+            (ErrorKind::ResourceBusy, None) => Some(LocalShortage::Transit),
             (_, Some(ENFILE | EMFILE)) => Some(LocalShortage::Descriptors),
             _ => None,
         }

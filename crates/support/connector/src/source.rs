@@ -10,6 +10,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 use tokio::net::{TcpSocket, TcpStream};
+use twinsite_model::transit::is_public;
 
 /// Time for which a choice is reused. Asking the kernel takes four system calls.
 const CHOICE_LIFETIME: Duration = Duration::from_secs(1);
@@ -45,6 +46,33 @@ pub fn set_peers(own: IpAddr, peers: BTreeSet<IpAddr>) {
         choices: HashMap::new(),
         choices_expire_at: Instant::now(),
     });
+}
+
+/// Whether this host is behind NAT, and so lacks one of its public addresses.
+///
+/// Such a host reaches that address from a private one. A booting host has no route yet.
+pub fn is_translated(own: SocketAddr) -> bool {
+    is_public(own.ip()) && preferred_source(own).is_ok_and(|source| !is_public(source))
+}
+
+/// Returns the address at which a server listens for connections to one of this host's addresses.
+pub fn listening_address(own: SocketAddr) -> SocketAddr {
+    match own {
+        _ if !is_translated(own) => own,
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, own.port()).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, own.port()).into(),
+    }
+}
+
+/// Returns the address at which this process reaches a server. Behind NAT, that is loopback for the
+/// node's own public address. Many routers would not send the packets back.
+pub fn without_hairpin(server: SocketAddr) -> SocketAddr {
+    let is_own = SELECTOR.lock().as_ref().map(|it| it.own) == Some(server.ip());
+    match server {
+        _ if !is_own || !is_translated(server) => server,
+        SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, server.port()).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::LOCALHOST, server.port()).into(),
+    }
 }
 
 /// Connects from an address that the other hosts admit.

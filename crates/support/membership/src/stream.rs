@@ -33,6 +33,10 @@ impl<S: Unpin> CheckedStream<S> {
         })
     }
 
+    pub const fn get_ref(&self) -> &S {
+        &self.stream
+    }
+
     fn checked(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         if let Admission::Accepted(excluded) = &mut self.admission
             && let Poll::Ready(exclusion) = excluded.poll_unpin(context)

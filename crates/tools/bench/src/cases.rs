@@ -19,7 +19,16 @@ impl Case {
         self.name.starts_with("tcp-")
     }
 
+    /// Whether the traffic passes a second process, at the upstreams' site.
+    pub(crate) fn is_far(self) -> bool {
+        self.name.starts_with("far-")
+    }
+
     pub(crate) fn runs_with(self, proxy: ProxyKind) -> bool {
+        if self.is_far() {
+            return matches!(proxy, ProxyKind::Twinsite | ProxyKind::Haproxy);
+        }
+
         match proxy {
             ProxyKind::Twinsite | ProxyKind::Baseline | ProxyKind::Haproxy => true,
             ProxyKind::Nginx | ProxyKind::Caddy => !self.is_tcp(),
@@ -82,7 +91,7 @@ pub(crate) enum ClientProtocol {
     Http2,
 }
 
-pub(crate) const CASES: [Case; 19] = [
+pub(crate) const CASES: [Case; 21] = [
     Case {
         name: "small",
         says: "small request",
@@ -203,6 +212,20 @@ pub(crate) const CASES: [Case; 19] = [
         says: "TCP route: memory of an idle connection, of 5,000",
         what: Workload::Idle {
             connections: 5_000,
+            tls: false,
+        },
+    },
+    Case {
+        name: "far-small",
+        says: "through the other site: small request",
+        what: Workload::Requests(requests(Page::SMALL, 32, ClientProtocol::Http1)),
+    },
+    Case {
+        name: "far-ws-64",
+        says: "through the other site: WebSocket message of 64 bytes",
+        what: Workload::Messages {
+            bytes: 64,
+            connections: 64,
             tls: false,
         },
     },

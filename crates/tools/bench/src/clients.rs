@@ -302,6 +302,7 @@ mod tests {
             proxy: address,
             upstreams: [address; 3],
             is_tcp: false,
+            is_far: false,
         };
 
         let mut clients = Clients::connect(workload, &places).await?;

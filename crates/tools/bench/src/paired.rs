@@ -2,7 +2,7 @@
 
 use crate::accounting::threads::{ProxyTime, ThreadCounters};
 use crate::accounting::{cpu_time, memory};
-use crate::cases::{Case, Workload};
+use crate::cases::{CASES, Case, Workload};
 use crate::clients::Clients;
 use crate::error::BenchError;
 use crate::programs::Programs;
@@ -65,7 +65,7 @@ impl<'a> Testbed<'a> {
 
     /// Starts a proxy and stops it again.
     pub(crate) fn check(&self, proxy: ProxyKind) -> Result<(), BenchError> {
-        self.start(proxy, false).map(drop)
+        self.start(proxy, CASES[0]).map(drop)
     }
 
     /// Measures new processes of these proxies, each for this long. A failure ends only the
@@ -84,7 +84,7 @@ impl<'a> Testbed<'a> {
 
         let mut subjects: Vec<_> = proxies
             .iter()
-            .map(|proxy| (*proxy, self.start(*proxy, case.is_tcp())))
+            .map(|proxy| (*proxy, self.start(*proxy, case)))
             .collect();
 
         take_turns(&mut subjects, |it| self.warm_up(it, case.what));
@@ -98,9 +98,10 @@ impl<'a> Testbed<'a> {
             .collect()
     }
 
-    fn start(&self, proxy: ProxyKind, is_tcp: bool) -> Result<Subject, BenchError> {
+    fn start(&self, proxy: ProxyKind, case: Case) -> Result<Subject, BenchError> {
         let places = ListenAddresses {
-            is_tcp,
+            is_tcp: case.is_tcp(),
+            is_far: case.is_far(),
             ..self.places[&proxy]
         };
         let process = ProxyProcess::start(proxy, self.programs, &places, self.folder.path())?;
@@ -158,7 +159,7 @@ impl<'a> Testbed<'a> {
         proxy: ProxyKind,
         connections: usize,
     ) -> Result<ProxyMeasurement, BenchError> {
-        let mut subject = self.start(proxy, case.is_tcp())?;
+        let mut subject = self.start(proxy, case)?;
         let empty = memory(&subject.processes);
         let connect = async |it: &mut Subject| Clients::connect(case.what, &it.places).await;
         subject.clients = self.account(&mut subject, connect)?.0;

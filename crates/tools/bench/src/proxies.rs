@@ -1,5 +1,7 @@
 //! The compared proxies: their equivalent configurations and their processes.
 
+mod far;
+
 use crate::accounting;
 use crate::error::BenchError;
 use crate::programs::Programs;
@@ -83,6 +85,8 @@ pub(crate) struct ListenAddresses {
     pub(crate) upstreams: [SocketAddr; 3],
     /// Whether `proxy` is the port of a TCP route.
     pub(crate) is_tcp: bool,
+    /// Whether a second process stands before the upstreams, with TLS between the two.
+    pub(crate) is_far: bool,
 }
 
 impl ListenAddresses {
@@ -111,6 +115,7 @@ impl ListenAddresses {
                 proxy: (ip, next_block(ip)?).into(),
                 upstreams,
                 is_tcp: false,
+                is_far: false,
             };
             all.insert(kind, places);
         }
@@ -133,6 +138,8 @@ pub(crate) struct ProxyProcess {
     child: Child,
     /// The guardian that a twinsite node requires. It takes no part in requests.
     guardian: Option<Child>,
+    /// The process at the upstreams' site.
+    far: Option<Child>,
     log: PathBuf,
 }
 
@@ -179,8 +186,12 @@ impl ProxyProcess {
             peer,
             child,
             guardian,
+            far: None,
             log,
         };
+        if places.is_far {
+            running.far = Some(far::start(peer, &program, places, &home)?);
+        }
         running.wait_ready(places.proxy)?;
         Ok(running)
     }
@@ -206,7 +217,9 @@ impl ProxyProcess {
 
     /// Returns the proxy's process and its workers.
     pub(crate) fn processes(&self) -> Result<BTreeSet<u32>, BenchError> {
-        accounting::process_tree(self.child.id()).map_err(BenchError::io("/proc"))
+        let mut all = accounting::process_tree(self.child.id()).map_err(BenchError::io("/proc"))?;
+        all.extend(self.far.as_ref().map(Child::id));
+        Ok(all)
     }
 }
 
@@ -218,9 +231,9 @@ impl Drop for ProxyProcess {
             self.child.kill().ok();
         }
         end(&mut self.child);
-        if let Some(guardian) = &mut self.guardian {
-            guardian.kill().ok();
-            guardian.wait().ok();
+        for other in self.guardian.iter_mut().chain(&mut self.far) {
+            other.kill().ok();
+            other.wait().ok();
         }
     }
 }
@@ -360,6 +373,11 @@ fn configured(
             write("ca.pem", authority.pem())?;
             write("node.pem", &identity.certificate)?;
             write("node.key", &identity.key)?;
+            if places.is_far {
+                let identity = authority.node(NodeId(2), &[IpAddr::V4(Ipv4Addr::LOCALHOST)])?;
+                write("far.pem", &identity.certificate)?;
+                write("far.key", &identity.key)?;
+            }
             (
                 programs.node(peer).clone(),
                 vec!["node".into(), "--config".into(), word("node.toml")],
@@ -436,7 +454,9 @@ http {{
 fn haproxy(places: &ListenAddresses, home: &Path) -> String {
     let mut servers = String::new();
     for (number, one) in places.upstreams.iter().enumerate() {
-        servers += &format!("  server s{number} {one} check inter 1s\n");
+        let far = places.is_far.then(|| far::haproxy_server(places, number));
+        let target = far.unwrap_or_else(|| one.to_string());
+        servers += &format!("  server s{number} {target} check inter 1s\n");
     }
 
     if places.is_tcp {
@@ -528,12 +548,15 @@ key = "node.key"
 /// The clients use a floating IP, as real ones do. So each read and write checks the lease.
 fn cluster(places: &ListenAddresses, home: &Path) -> String {
     let protocol = if places.is_tcp { "tcp" } else { "http" };
+    let site = if places.is_far { "sbg" } else { "gra" };
+    let far_node = places.is_far.then(|| far::specification(places));
+
     let numbered = places.upstreams.iter().enumerate();
     let upstreams = numbered.map(|(number, one)| {
         format!(
             "[[upstream]]\n\
              name = \"meet-{number}\"\n\
-             site = \"gra\"\n\
+             site = \"{site}\"\n\
              address = \"{one}\"\n\
              protocol = \"{protocol}\"\n\n"
         )
@@ -569,6 +592,7 @@ peer = "{ip}:{}"
 api = "{ip}:{}"
 http = ["{ip}:{}"]
 
+{far_node}
 [[floating_ip]]
 name = "public"
 provider = "loopback"
@@ -590,6 +614,7 @@ balance = "ip_hash"
         port + 2,
         port + 7,
         upstreams.collect::<String>(),
+        far_node = far_node.unwrap_or_default(),
         floating = places.proxy.ip(),
         tls = places.tls().port(),
         home = home.display()

@@ -91,7 +91,7 @@ async fn poll_loop(
     announced: watch::Sender<BTreeMap<UpstreamName, AnnouncedPage>>,
     soon: Arc<Notify>,
 ) {
-    let connector = Connector::new(dial);
+    let connector = Connector::for_probes(dial);
     let mut hurried = 0_u32;
 
     let mut readers: BTreeMap<(UpstreamName, ConnectTarget), PageReader> = BTreeMap::new();

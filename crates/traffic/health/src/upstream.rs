@@ -185,7 +185,7 @@ impl UpstreamProbes {
             port_shortages: AtomicU64::new(0),
         };
         Self {
-            connector: Arc::new(Connector::new(dial)),
+            connector: Arc::new(Connector::for_probes(dial)),
             seed,
             shared: Arc::new(shared),
             running: Mutex::default(),

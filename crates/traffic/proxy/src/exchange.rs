@@ -406,7 +406,7 @@ impl Exchange {
             AttemptError::Shortage(LocalShortage::Ports) => {
                 self.finish.core.monitor.count_port_shortage();
             }
-            AttemptError::Shortage(LocalShortage::Descriptors)
+            AttemptError::Shortage(LocalShortage::Descriptors | LocalShortage::Transit)
             | AttemptError::GivenUp
             | AttemptError::Client(_) => {}
         }

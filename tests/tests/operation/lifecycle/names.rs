@@ -1,75 +1,79 @@
-//! The guide for failover by DNS, on bare hosts with a real name server and authority.
+//! The guide for failover by DNS, on bare hosts with a real name server and authority. One host is
+//! behind NAT.
 
-use super::deploy::{GRA, SBG, WITNESS, bare_hosts, start_instance};
+use super::SOON;
+use super::deploy::{GRA, SBG, WITNESS};
 use super::field::DESK;
-use crate::founding::name_server;
+use super::hosters::{Hosters, PUBLIC_A, PUBLIC_B, guide_commands};
+use twinsite_tests::retry;
 
-const GUIDE: &str = include_str!("../../../../docs/guides/dns-failover.md");
-/// Each serving host with its public address in the guide.
-const PUBLIC: [(&str, &str); 2] = [(GRA, "192.0.2.10"), (SBG, "198.51.100.10")];
+const USER: &str = "planted-user";
 
-/// Returns the guide's commands with the private addresses and the services of this field.
-fn commands() -> String {
-    let (_, rest) = GUIDE.split_once("```sh\n").unwrap();
-    let (block, _) = rest.split_once("```").unwrap();
-    let services = format!(
-        "rfc2136 --dns-server {DESK} --acme-directory https://{DESK}:14000/dir \
-         --webhook-file webhook-url"
+fn curl(public: &str) -> String {
+    format!(
+        "curl -sSf --noproxy '*' --cacert root.pem --resolve wiki.example.org:443:{public} \
+         --cookie cookies"
+    )
+}
+
+/// Waits until the instance behind a host greets the user who has logged in.
+fn assert_logged_in(hosters: &Hosters, public: &str) {
+    let join = format!(
+        "{} --http1.1 --max-time 2 --no-buffer -H 'Connection: Upgrade' -H 'Upgrade: websocket' \
+         -H 'Sec-WebSocket-Version: 13' -H 'Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==' \
+         'https://wiki.example.org/ws?roomId=r&peerId={USER}' | tr -cd '[:print:]'",
+        curl(public)
     );
-
-    block
-        .replace("10.8.0.1:3000", &format!("{DESK}:3001"))
-        .replace("10.8.0.2:3000", &format!("{DESK}:3002"))
-        .replace("10.8.0.1", GRA)
-        .replace("10.8.0.2", SBG)
-        .replace("10.8.0.3", WITNESS)
-        .replace("cloudflare", &services)
+    retry("the login", SOON, || {
+        let output = hosters.0.try_out(&join);
+        let is_known = output.out.contains(&format!(r#""user":"{USER}""#));
+        is_known.then_some(()).ok_or(output.out + &output.err)
+    });
 }
 
 #[test]
 fn two_commands_lead_to_a_name_with_https() {
-    let Some(mut field) = bare_hosts() else {
+    let Some(mut hosters) = Hosters::if_possible(true) else {
         return;
     };
-    let Some(bind) = name_server::prepare(field.desk.path(), DESK, "") else {
-        return;
-    };
-    field.stop("dns");
-    field.start("dns", &bind);
-    start_instance(&mut field, "3001");
-    start_instance(&mut field, "3002");
+    hosters.start_instance(GRA, "web-a");
+    hosters.start_instance(SBG, "web-b");
+    hosters.start_capture();
 
-    field.type_in("sysctl -qw net.ipv4.ip_forward=1");
-    for (host, public) in PUBLIC {
-        let address = format!("{public}/32");
-        field
-            .host(host)
-            .network(&["ip", "address", "add", &address, "dev", "eth0"]);
-        field.type_in(&format!("ip route add {public} via {host}"));
-    }
-    for host in [GRA, SBG, WITNESS] {
-        let resolver = format!("rm -f /etc/resolv.conf; echo nameserver {DESK} > /etc/resolv.conf");
-        field.host(host).must(&resolver);
-    }
-
-    let printed = field.type_in(&commands());
+    let (init, deploy) = guide_commands();
+    let authority = format!("--acme-directory https://{DESK}:14000/dir");
+    let printed = hosters.0.type_in(&format!("{init} {authority}\n{deploy}"));
     println!("{printed}");
     assert!(printed.contains("GOOD: "));
+    assert_eq!(hosters.wait_until_good()["encryption"]["state"], "complete");
 
-    let get_root = format!(
-        "curl -sSf --noproxy '*' --cacert pebble.pem https://{DESK}:15000/roots/0 > root.pem"
-    );
-    field.type_in(&get_root);
-    for (_, public) in PUBLIC {
-        field.type_in(&format!(
-            "curl -sSf --noproxy '*' --cacert root.pem --resolve wiki.example.org:443:{public} \
-             https://wiki.example.org/"
-        ));
+    hosters.0.type_in(&format!(
+        "curl -sSf --noproxy '*' --cacert pebble.pem https://{DESK}:15000/roots/0 > root.pem
+         {} --cookie-jar cookies 'https://wiki.example.org/auth/login?peerId={USER}'",
+        curl(PUBLIC_B)
+    ));
+    assert_logged_in(&hosters, PUBLIC_A);
+    assert_logged_in(&hosters, PUBLIC_B);
+
+    let record = || {
+        hosters
+            .0
+            .host(WITNESS)
+            .must("getent hosts wiki.example.org")
+    };
+    assert!(record().starts_with(PUBLIC_A));
+    hosters.twinsite("switchover --to b");
+    assert!(record().starts_with(PUBLIC_B));
+
+    for (lost, survivor) in [(SBG, PUBLIC_A), (GRA, PUBLIC_B)] {
+        hosters.wait_until_good();
+        hosters.set_cable(lost, "down");
+        assert_logged_in(&hosters, survivor);
+        hosters.set_cable(lost, "up");
     }
 
-    let client = "--client wiki/people/admin/client.toml";
-    let record = || field.host(WITNESS).must("getent hosts wiki.example.org");
-    assert!(record().starts_with(PUBLIC[0].1));
-    field.type_in(&format!("twinsite switchover --to b {client}"));
-    assert!(record().starts_with(PUBLIC[1].1));
+    hosters.wait_until_good();
+    hosters.assert_ports_close();
+    let secrets = [USER.to_owned(), hosters.redis_password()];
+    assert_eq!(hosters.readable(&secrets), [""; 0]);
 }

@@ -69,7 +69,11 @@ impl MembershipService for Service {
             .backend
             .check_hosts(request.into_inner(), wanted)
             .await;
-        let spec = self.0.backend.local_state().spec.clone();
+        let state = self.0.backend.local_state();
+        let spec = state.spec.clone();
+        let (encryption, unencrypted) = spec.as_ref().map_or_else(Default::default, |spec| {
+            hosts::encryption::assess(spec, state.format, &hosts)
+        });
         let (differences, open_ports) = spec.map_or_else(Default::default, |spec| {
             (
                 hosts::differences(&spec, &hosts),
@@ -83,6 +87,8 @@ impl MembershipService for Service {
             differences,
             profiles,
             open_ports,
+            encryption: encryption.into(),
+            unencrypted,
         }))
     }
 

@@ -16,6 +16,10 @@ pub struct PolicySpec {
     /// change sites together, when those upstreams fail the owner's probes or are drained.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub one_site: bool,
+    /// Encrypt the traffic to upstreams and Redis servers on other hosts also if their addresses are private.
+    /// With public addresses, the nodes always do that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub encrypt_private: bool,
     /// Minimum number of healthy upstreams at the target's site for a move.
     pub healthy_upstreams_min: u32,
     /// The breaker's limit. After this many automatic failovers within `failover_window`, an
@@ -35,6 +39,7 @@ impl Default for PolicySpec {
         Self {
             observe_only: false,
             one_site: false,
+            encrypt_private: false,
             healthy_upstreams_min: 1,
             failovers_max: 2,
             failover_window: HumanDuration(Duration::from_hours(1)),

@@ -30,6 +30,10 @@ pub struct UpstreamSpec {
     /// Certificate verification, for `https`.
     #[serde(default, skip_serializing_if = "UpstreamTlsSpec::is_default")]
     pub tls: UpstreamTlsSpec,
+    /// Accept that this upstream gets clear text or unverified TLS at a public address. Only a host without a
+    /// serving node needs that, because no node can encrypt the way to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub clear_text: bool,
     /// Relative share of requests within the site. Weight 2 gets twice as much as weight 1.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     #[schemars(extend("default" = one()))]
@@ -153,6 +157,7 @@ impl UpstreamSpec {
             dynamic: false,
             protocol,
             tls,
+            clear_text: false,
             weight: 1,
             connections_max: None,
             keep_alive_timeout: None,

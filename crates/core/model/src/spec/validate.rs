@@ -3,6 +3,7 @@
 mod acme;
 mod basic_auth;
 mod certificates;
+mod clear_text;
 mod closed_paths;
 mod conditions;
 mod entrances;
@@ -26,6 +27,7 @@ mod upstreams;
 
 pub use super::values::host_name::is_host_name;
 pub use acme::is_email_address;
+pub use clear_text::clear_text;
 pub(super) use closed_paths::check_closed_paths;
 pub use findings::{
     FLOATING_IPS_MAX, Finding, NODES, ROUTE_HOSTS_MAX, ROUTES_MAX, SITES, SPEC_BYTES_MAX,
@@ -101,6 +103,7 @@ pub fn warnings(spec: &ClusterSpec) -> Vec<Finding> {
     tcp_routes::warn(spec, &mut findings);
     policies::warn(spec, &mut findings);
     redis::warn(spec, &mut findings);
+    findings.0.extend(clear_text(spec));
     findings.0
 }
 

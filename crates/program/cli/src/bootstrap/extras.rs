@@ -7,6 +7,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use twinsite_model::spec::SessionStoreKind;
+use twinsite_model::transit::is_public;
 use twinsite_model::{ClusterSpec, NodeName};
 
 /// The configuration of a managed Redis server, in its host's folder.
@@ -148,7 +149,9 @@ impl ClusterFolder {
             return Ok(());
         }
 
-        let text = read(&path)?.replace(&format!("bind {from} "), &format!("bind {to} "));
+        let text = read(&path)?
+            .replace(&format!("bind {from} 127.0.0.1\n"), &bind_line(to))
+            .replace(&format!("bind {from} "), &format!("bind {to} "));
         write(&path, &text, SECRET)
     }
 
@@ -188,6 +191,15 @@ pub(crate) fn holds_only_logins(spec: &ClusterSpec) -> bool {
     has_only_instances && !holds_rooms
 }
 
+/// A host behind NAT lacks its public address, and Redis would not start with that.
+fn bind_line(address: IpAddr) -> String {
+    if address.is_ipv4() && is_public(address) {
+        "bind 0.0.0.0\n".to_owned()
+    } else {
+        format!("bind {address} 127.0.0.1\n")
+    }
+}
+
 fn redis_config(spec: &ClusterSpec, address: SocketAddr, password: &str) -> String {
     let password = password.replace('\\', "\\\\").replace('"', "\\\"");
     let policy = if holds_only_logins(spec) {
@@ -197,7 +209,7 @@ fn redis_config(spec: &ClusterSpec, address: SocketAddr, password: &str) -> Stri
     };
 
     REDIS_EXAMPLE
-        .replace("bind 10.1.0.1 ", &format!("bind {} ", address.ip()))
+        .replace("bind 10.1.0.1 127.0.0.1\n", &bind_line(address.ip()))
         .replace("port 6380", &format!("port {}", address.port()))
         .replace("maxmemory-policy noeviction", policy)
         .replace("CHANGE-ME", &format!("\"{password}\""))

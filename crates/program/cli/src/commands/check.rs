@@ -65,6 +65,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     let fits = found.problems.is_empty();
     let owners = crate::runtime::runtime()?.block_on(network::owners(&loaded, &credentials));
     found.add(specification::findings(&loaded.spec));
+    crate::runtime::runtime()?.block_on(specification::judge_clear_text(&loaded, &mut found));
 
     for (ip, HostFinding { forbids, what }) in check_floating_ips(&loaded, &owners) {
         let list = if forbids {

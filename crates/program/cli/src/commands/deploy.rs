@@ -48,8 +48,9 @@ use survey::Survey;
 use twinsite_api::v1;
 use twinsite_diagnostics::shell_path;
 use twinsite_model::spec::NodeSpec;
+use twinsite_model::spec::validate;
 use twinsite_model::{ClusterSpec, Format, NodeName};
-use twinsite_node_config::redis_settings::EndpointSettings;
+use twinsite_node_config::redis_settings::PrimarySource;
 use wanted::WantedHost;
 
 /// `deploy`.
@@ -136,6 +137,9 @@ pub(super) fn run(arguments: &DeployArguments) -> Result<Exit, CliError> {
     for host in &hosts {
         output::escaped(&host.plan.describe(host.name()))?;
     }
+    for finding in validate::clear_text(&spec) {
+        anstream::eprintln!("warning: {finding}");
+    }
     if arguments.plan {
         deployment.warn_of_other_receivers(&hosts)?;
         output::line("nothing was changed (--plan)")?;
@@ -211,7 +215,7 @@ impl<'a> Deployment<'a> {
         if let Some(state) = &state {
             let agreed = stored_spec(&state.spec_json)?;
             cluster::require_members(&agreed, self.spec, self.folder)?;
-            lacks_redis = EndpointSettings::of(&agreed).is_none();
+            lacks_redis = PrimarySource::of(&agreed).is_none();
         }
         self.folder.update_hosts()?;
 
@@ -225,6 +229,14 @@ impl<'a> Deployment<'a> {
         // A host that is left out may have the data of a cluster.
         let may_found = !self.is_partial() && surveys.iter().any(|(_, it, _)| it.may_found);
         let has_data = self.is_partial() || surveys.iter().any(|(.., it)| it.has_joined());
+        if state.is_none()
+            && !has_data
+            && let Some(finding) = validate::clear_text(self.spec).first()
+        {
+            let file = shell_path(&self.folder.spec_file());
+            return Err(CliError::Refused(format!("{file}: {finding}")));
+        }
+
         let options = PlanOptions {
             packages: self.packages,
             overwrites: self.arguments.overwrite,

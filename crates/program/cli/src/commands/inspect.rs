@@ -2,6 +2,7 @@
 
 pub mod bundle;
 pub(crate) mod console;
+mod encryption_text;
 pub(crate) mod events;
 pub(crate) mod explain;
 mod problem_text;

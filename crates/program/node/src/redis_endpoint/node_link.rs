@@ -33,7 +33,7 @@ async fn connect(socket: &Path, router: &Router, endpoint: &RedisEndpoint) -> io
     let (stopped, to_confirm) = watch::channel(None);
     tokio::select! {
         result = receive(read, router, endpoint, &stopped) => result,
-        result = send(write, endpoint, to_confirm) => result,
+        result = send(write, router, endpoint, to_confirm) => result,
     }
 }
 
@@ -71,6 +71,7 @@ async fn receive(
 
 async fn send(
     mut write: OwnedWriteHalf,
+    router: &Router,
     endpoint: &RedisEndpoint,
     mut stopped: watch::Receiver<Option<PrimaryToken>>,
 ) -> io::Result<()> {
@@ -90,6 +91,7 @@ async fn send(
             },
             _ = ticks.tick() => RedisEndpointMessage {
                 counts: Some(endpoint.counts()),
+                uses_transit: router.uses_transit(),
                 ..RedisEndpointMessage::default()
             },
         };

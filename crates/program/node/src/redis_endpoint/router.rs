@@ -1,6 +1,7 @@
 //! Chooses the server for the endpoint's commands: by the settings, by Sentinels, or by permits.
 
 use crate::peer::PeerClient;
+use crate::peer::transit_links::MemberSecurer;
 use crate::tasks::{redis_credentials, redis_server};
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -13,6 +14,7 @@ use twinsite_cluster_tasks::{
 };
 use twinsite_model::NodeId;
 use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::live_credentials::LiveCredentials;
 use twinsite_node_config::redis_settings::{EndpointSettings, PrimarySource};
 use twinsite_redis_endpoint::{Permit, RedisEndpoint, Route};
 use twinsite_rooms::{
@@ -33,14 +35,18 @@ pub(super) struct Router {
     named_by_sentinels: RefCell<Option<String>>,
     /// `None` if this process has no certificate.
     peers: Option<PeerClient>,
+    /// `None` if this process has no certificate.
+    securer: Option<Arc<MemberSecurer>>,
 }
 
 impl Router {
     pub(super) fn new(
         loaded: HostConfig,
         settings: EndpointSettings,
-        peers: Option<PeerClient>,
+        member: Option<(PeerClient, LiveCredentials)>,
     ) -> Result<Self, RedisConfigError> {
+        let (peers, credentials) = member.unzip();
+        let securer = credentials.map(|it| MemberSecurer::new(&loaded, it));
         let route = watch::Sender::new(first_route(&loaded, &settings.source)?);
         let holder = Cell::default();
         let named_by_sentinels = RefCell::default();
@@ -51,8 +57,10 @@ impl Router {
             holder,
             named_by_sentinels,
             peers,
+            securer,
         };
         router.update_peers();
+        router.update_transit();
         Ok(router)
     }
 
@@ -84,6 +92,7 @@ impl Router {
                 );
             }
             self.update_peers();
+            self.update_transit();
             tracing::info!("new settings in use");
         }
     }
@@ -92,6 +101,24 @@ impl Router {
         if let Some(peers) = &self.peers {
             peers.set_addresses(self.settings.borrow().voters.iter().copied().collect());
         }
+    }
+
+    fn update_transit(&self) {
+        let plan = self.settings.borrow().transit.clone();
+        if let (Some(securer), Some(plan)) = (&self.securer, plan) {
+            securer.use_plan(Arc::new(plan));
+        }
+    }
+
+    /// Whether new connections follow a plan of transit.
+    pub(super) fn uses_transit(&self) -> bool {
+        self.settings.borrow().transit.is_some()
+    }
+
+    fn needs_transit(&self, server: SocketAddr) -> bool {
+        let settings = self.settings.borrow();
+        let plan = settings.transit.as_ref();
+        plan.is_some_and(|plan| plan.transit_to(&server.to_string()).is_some())
     }
 
     /// Polls the Sentinels, and routes to the primary that most of the responding ones report for
@@ -223,6 +250,8 @@ impl Router {
             {
                 Arc::clone(server)
             }
+            // Without a certificate, the connection could only be clear text.
+            _ if self.securer.is_none() && self.needs_transit(permit.server) => return None,
             _ => Arc::new(redis_server(&self.loaded.node, permit.server)?),
         };
         Some(Route::To {

@@ -27,7 +27,7 @@ use super::traffic::moved_calls::MovedCalls;
 use super::traffic::redis::{LocalRedisDriver, serve_endpoint};
 use super::traffic::restarting::InstanceRestarter;
 use super::traffic::{acme, dynamic_upstreams, file_roots, passive, ticket_keys, writers};
-use super::{exclusions, founding, host_setup, known_spec, last_activity};
+use super::{exclusions, founding, host_setup, known_spec, last_activity, transit};
 use crate::error::NodeError;
 use crate::incident::{IncidentSender, LocalIncarnation};
 use std::path::Path;
@@ -299,6 +299,12 @@ impl Assembly {
             tasks,
             ..
         } = self;
+        if let Some(transit) = shared.transit.clone() {
+            tasks.vital(
+                "the transit of the replication",
+                transit.carry_replication(),
+            );
+        }
         if loaded.me.kind.serves() {
             let control = LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone());
             tasks.running.spawn(
@@ -349,6 +355,12 @@ impl Assembly {
         tasks.optional("the copy of the specification", storing);
 
         let access = ClusterAccess::new(loaded, shared);
+        if shared.transit.is_some() {
+            let data = config.data.clone();
+            let waiting = transit::direct::await_end(data, Arc::clone(shared), access.clone());
+            tasks.optional("the watch of direct connections", waiting);
+        }
+
         let following =
             host_setup::firewall::keep_current(config.clone(), Arc::clone(shared), access);
         tasks.optional("the rules of the firewall", following);

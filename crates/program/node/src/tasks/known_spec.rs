@@ -32,7 +32,8 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
 
         // Each revision of the specification is stored once, and only with a quorum. Before that, a
         // starting node may have an older state than the files.
-        if stored_revision == Some(state.spec_changed())
+        let (revision, format) = (state.spec_changed(), state.format);
+        if stored_revision == Some((revision, format))
             || !quorum.is_known::<TokioRuntime>(&timing(&raft))
         {
             continue;
@@ -45,7 +46,8 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
         let me = raft.node();
         let is_first = stored_revision.is_none();
         let store = tokio::task::spawn_blocking(move || {
-            EndpointSettings::store(EndpointSettings::of(&spec).as_ref(), &config.data)?;
+            let settings = EndpointSettings::of(&spec, me, format);
+            EndpointSettings::store(settings.as_ref(), &config.data)?;
             KnownSpec::store(&config, me, &spec)?;
 
             if is_first && let Err(error) = founding::record(&config) {
@@ -65,7 +67,7 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
             tracing::warn!(%error, "the agreed specification could not be stored");
             tokio::time::sleep(RETRY_PAUSE).await;
         } else {
-            stored_revision = Some(state.spec_changed());
+            stored_revision = Some((revision, format));
             record_task_progress();
         }
     }

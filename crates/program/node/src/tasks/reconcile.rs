@@ -9,12 +9,13 @@ use super::traffic::announcing::AnnouncementHandle;
 use super::traffic::media::{MediaForwarder, RoomReconnector};
 use super::traffic::moved_calls::MovedCalls;
 use crate::incident::IncidentSender;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use twinsite_api::WatchHub;
 use twinsite_cluster_tasks::{Arrivals, FloatingIpDeps, NodeHooks, StaleConnections};
 use twinsite_consensus::StateChange;
-use twinsite_floating_ip::{abort_connections, tickle_clients};
+use twinsite_floating_ip::{abort_connections, local_address, tickle_clients};
 use twinsite_health::UpstreamTarget;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterSpec, Event, State, Token};
@@ -109,6 +110,9 @@ impl NodeHooks for NodeComponents {
 
     fn configure(&mut self, spec: &ClusterSpec) {
         self.shared.node.peers.update(spec);
+        if let Some(transit) = &self.shared.transit {
+            transit.configure(spec, self.shared.node.raft.state().format);
+        }
         if let Some(host) = &self.shared.relay {
             host.configure(spec);
             self.shared.probes.configure(
@@ -141,15 +145,10 @@ impl NodeHooks for NodeComponents {
             self.media.moved(state);
         }
 
-        // The format decides whether addresses may share the tables of their rules.
-        if before.spec.is_some() && before.format != state.format {
-            for ip in state
-                .spec
-                .iter()
-                .flat_map(|spec| spec.floating_ips.with_spares())
-            {
-                self.prepare_address(ip, state);
-            }
+        if before.format != state.format
+            && let (Some(transit), Some(spec)) = (&self.shared.transit, &state.spec)
+        {
+            transit.configure(spec, state.format);
         }
     }
 
@@ -193,8 +192,20 @@ impl NodeHooks for NodeComponents {
         });
     }
 
-    fn abort_connections(&mut self, stale: StaleConnections) {
+    fn abort_connections(&mut self, mut stale: StaleConnections) {
+        let state = self.shared.node.raft.state();
+        let me = state
+            .spec
+            .as_ref()
+            .and_then(|it| it.node(self.shared.node.me));
+        let peer = me.map(|me| me.peer);
+
         tokio::task::spawn_blocking(move || {
+            // With transit, those connections end at the peer port, which passes the reset on.
+            let local =
+                |peer: SocketAddr| Some(SocketAddr::new(local_address(peer.ip())?, peer.port()));
+            stale.servers.extend(peer.and_then(local));
+
             match abort_connections(&stale.servers, &stale.clients) {
                 Ok(0) => {}
                 Ok(count) => tracing::info!(

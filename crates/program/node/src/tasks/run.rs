@@ -12,6 +12,7 @@ use super::servers::{NodeListeners, renewal};
 use super::shared::NodeShared;
 use super::traffic::redis::HostRedisStatus;
 use super::traffic::rooms::{self, GrpcPeerGossip, ProxyRooms};
+use super::transit::HostTransit;
 use super::{incarnation, urgent};
 use crate::error::NodeError;
 use crate::exit::{cancel_on_signal, exit_with_stdin};
@@ -51,12 +52,14 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
 
     let (urgent, ordinary) = urgent::start_runtimes()?;
     let relay_runtime = urgent::start_relay_runtime()?;
+    let transit_runtime = urgent::start_transit_runtime()?;
     let ended = relay_runtime.block_on(async { cancel_on_signal() })?;
     let result = ordinary.block_on(run_node(
         config_file,
         loaded,
         credentials,
         relay_runtime.handle(),
+        transit_runtime.handle(),
         ended,
     ));
     ordinary.shutdown_timeout(RUNTIME_END_TIMEOUT);
@@ -69,6 +72,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         Err(error) => Err(error),
     };
     relay_runtime.shutdown_timeout(RUNTIME_END_TIMEOUT);
+    transit_runtime.shutdown_timeout(RUNTIME_END_TIMEOUT);
     result
 }
 
@@ -103,6 +107,7 @@ async fn run_node(
     loaded: HostConfig,
     credentials: TlsCredentials,
     relay_runtime: &Handle,
+    transit_runtime: &Handle,
     ended: CancellationToken,
 ) -> Result<Option<LocalBoxFuture<'static, Result<(), NodeError>>>, NodeError> {
     // The pings stop if this runtime hangs, which systemd's watchdog then notices.
@@ -178,6 +183,11 @@ async fn run_node(
         &node.stop,
     );
 
+    // This comes before the first connection to an upstream or to Redis.
+    let start_transit =
+        || HostTransit::start(&loaded, credentials.clone(), transit_runtime.clone());
+    let transit = loaded.me.kind.serves().then(start_transit);
+
     let store = rooms::store(&loaded, &raft, &peers)?;
     let mut options = SessionsOptions::new(loaded.me.id);
     options.room_ttl = loaded.spec.sessions.room_ttl.0;
@@ -215,6 +225,7 @@ async fn run_node(
         connections: Connections::default(),
         relay: proxy.clone().map(start_relay),
         proxy,
+        transit,
         probes: Arc::new(UpstreamProbes::start(
             loaded.node.dial.clone(),
             loaded.me.id.0,
@@ -295,14 +306,15 @@ fn start_proxy(
     }
 
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let (own, own_tls) = super::host_setup::ports::proxy_addresses(&loaded.me);
     let options = ProxyOptions {
         node: loaded.me.id,
         name: loaded.me.name.clone(),
         cluster: loaded.spec.cluster.clone(),
         incarnation,
         cores: loaded.node.cores.unwrap_or(cores).max(1),
-        own: loaded.me.http.clone(),
-        own_tls: loaded.me.https.clone(),
+        own,
+        own_tls,
         access_log: loaded.node.access_log.clone(),
         private_paths: loaded.node.private_paths(),
         key_directory: KeyStore::new(&loaded.node.data).directory().to_owned(),

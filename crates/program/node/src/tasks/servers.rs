@@ -18,8 +18,8 @@ use super::task_set::TaskSet;
 use crate::error::NodeError;
 use crate::peer::relay_stream::RELAY_PROTOCOL;
 use crate::peer::{self, PeerServerDeps};
-use futures_util::{StreamExt, TryStreamExt};
-use incoming::{AdmittedConnection, incoming};
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use incoming::{AdmittedConnection, incoming, unless_transit};
 use metrics_exporter_prometheus::PrometheusHandle;
 use std::future::ready;
 use std::net::SocketAddr;
@@ -33,6 +33,7 @@ use tonic::transport::Server;
 use twinsite_announce::AnnounceEndpoint;
 use twinsite_api::WatchHub;
 use twinsite_cluster_tasks::{record_task_progress, urgent_runtime};
+use twinsite_connector::source::listening_address;
 use twinsite_consensus::grpc::{PeerCheck, listen_with_small_segments, service};
 use twinsite_model::Principal;
 use twinsite_node_config::config::HostConfig;
@@ -62,10 +63,12 @@ impl NodeListeners {
     /// Binds the addresses.
     pub(super) async fn bind(loaded: &HostConfig) -> Result<Self, NodeError> {
         let peer =
-            listen_with_small_segments(loaded.me.peer).map_err(|source| NodeError::Bind {
-                key: "node.peer",
-                address: loaded.me.peer,
-                source,
+            listen_with_small_segments(listening_address(loaded.me.peer)).map_err(|source| {
+                NodeError::Bind {
+                    key: "node.peer",
+                    address: loaded.me.peer,
+                    source,
+                }
             })?;
         let api = bind("node.api", loaded.me.api).await?;
         let metrics = match &loaded.node.metrics {
@@ -91,7 +94,7 @@ impl NodeListeners {
 }
 
 async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, NodeError> {
-    TcpListener::bind(address)
+    TcpListener::bind(listening_address(address))
         .await
         .map_err(|source| NodeError::Bind {
             key,
@@ -181,13 +184,14 @@ fn start_peer_server(
         ))
         .add_service(peer::serve(deps));
 
-    // The relay's links share this port, but do not use gRPC.
-    let accepted = secured(
-        incoming(listener.subscribe(), "peer"),
-        &shared.credentials,
-        Port::Peer,
-    )?
-    .inspect_ok(|_| record_task_progress());
+    // The links of transit and of the relay share this port, but do not use gRPC.
+    let transit = shared.transit.clone();
+    let accepted = incoming(listener.subscribe(), "peer", transit.clone())
+        .map_ok(move |connection| unless_transit(connection, transit.clone()).map(Ok))
+        .try_buffer_unordered(usize::MAX)
+        .try_filter_map(|connection| ready(Ok(connection)));
+    let accepted =
+        secured(accepted, &shared.credentials, Port::Peer)?.inspect_ok(|_| record_task_progress());
     let relay = shared.relay.clone();
     let accepted = accepted
         .try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &callers))));
@@ -249,7 +253,7 @@ fn start_api_server(
         .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
         .add_routes(routes);
     let accepted = secured(
-        incoming(listener.subscribe(), "api"),
+        incoming(listener.subscribe(), "api", None),
         &shared.credentials,
         Port::Api,
     )?

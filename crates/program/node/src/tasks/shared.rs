@@ -7,6 +7,7 @@ use super::monitor::notifications::SharedAlarmTracker;
 use super::monitor::readiness::Readiness;
 use super::monitor::traffic_history::TrafficHistory;
 use super::traffic::redis::HostRedisStatus;
+use super::transit::HostTransit;
 use crate::peer::{CertificateDeps, PeerClient};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -39,6 +40,8 @@ pub(super) struct NodeShared {
     pub proxy: Option<Proxy>,
     /// The relay of kept connections; a witness has none.
     pub relay: Option<HostRelay>,
+    /// Carries the traffic of other hosts; a witness has none.
+    pub transit: Option<HostTransit>,
     /// Probes of the upstreams; without targets on a witness.
     pub probes: Arc<UpstreamProbes>,
     /// Probes of the floating IPs.

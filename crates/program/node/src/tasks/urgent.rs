@@ -68,6 +68,19 @@ pub(super) fn start_relay_runtime() -> Result<Runtime, NodeError> {
     })
 }
 
+/// Starts the runtime of the transit connections.
+pub(super) fn start_transit_runtime() -> Result<Runtime, NodeError> {
+    let mut builder = Builder::new_multi_thread();
+    builder
+        .enable_all()
+        .worker_threads(THREADS)
+        .thread_name("transit");
+    builder.build().map_err(|source| NodeError::System {
+        what: "start the runtime",
+        source,
+    })
+}
+
 /// Connects to the guardian, if this node may own addresses. It holds none without a guardian.
 pub(super) async fn find_guardian(
     loaded: &HostConfig,

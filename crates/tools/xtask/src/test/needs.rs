@@ -50,6 +50,7 @@ const SCP: Need = Debian("scp", "openssh-client");
 const SCRIPT: Need = Debian("script", "bsdutils");
 const SFTP: Need = Debian("/usr/lib/openssh/sftp-server", "openssh-sftp-server");
 const STRESS: Need = Debian("stress", "stress");
+const TCPDUMP: Need = Debian("tcpdump", "tcpdump");
 const SOCKET_IO: Need = Npm("socketio");
 const FAKETIME: Need = if cfg!(target_arch = "aarch64") {
     Debian(
@@ -103,9 +104,10 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
     ("operation::alarm_delivery", &[IP]),
     (
         "operation::lifecycle",
-        &[IP, NFT, SCP, CURL, PEBBLE, DebianRoot],
+        &[IP, NFT, SCP, CURL, PEBBLE, TCPDUMP, DebianRoot],
     ),
     ("operation::lifecycle::names", &[BIND]),
+    ("operation::lifecycle::transit", &[BIND, PreviousPackage]),
     ("operation::lifecycle::upgrade", &[PreviousPackage]),
     ("operation::monitoring::rules", &[PROMTOOL]),
     ("operation::package", &[BUILDAH, DebianRoot]),

@@ -42,6 +42,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_connector::Stream;
+use twinsite_connector::transit::Generation;
 
 /// Maximum number of interim responses (RFC 9110 section 15.2). No legitimate upstream sends many.
 const INTERIM_MAX: u8 = 16;
@@ -64,6 +65,7 @@ pub(crate) struct Http1Connection {
     pub(crate) read_limit: Option<usize>,
     /// The client whose [login](super::login) the connection has carried.
     pub(super) login: Option<std::net::IpAddr>,
+    pub(super) generation: Generation,
     /// Timer for the response head. It is reused across requests, so that it is rarely reset.
     head_timer: LazyTimer,
     /// The current request's `HeadLimits::timeout`, kept for [`Self::finish_sending`].
@@ -137,6 +139,7 @@ impl Http1Connection {
             idle_max: IDLE_MAX,
             read_limit: None,
             login: None,
+            generation: Generation::now(),
             head_timer: LazyTimer::default(),
             response_timeout: Duration::ZERO,
         })

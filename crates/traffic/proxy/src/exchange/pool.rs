@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
+use twinsite_connector::transit::Generation;
 use twinsite_connector::{
     ClientEndpoints, ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion,
     LocalShortage, Purpose,
@@ -30,10 +31,12 @@ pub(crate) struct Pool {
     /// an h2c target speaks HTTP/2, and remembers the result.
     pub(crate) connector: Connector,
     idle: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<IdleConnection>>>,
-    multiplexed: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<Http2Connection>>>,
+    multiplexed: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<SharedConnection>>>,
     /// Held while an HTTP/2 connection is being opened.
     connect_lock: RefCell<BTreeMap<Arc<ConnectTarget>, Rc<Mutex<()>>>>,
 }
+
+type SharedConnection = (Generation, Http2Connection);
 
 pub(super) struct IdleConnection {
     connection: Box<Http1Connection>,
@@ -45,7 +48,7 @@ impl IdleConnection {
     #[inline]
     fn into_usable(self, now: Instant) -> Option<Box<Http1Connection>> {
         let idle_time = now.saturating_duration_since(self.since);
-        if idle_time >= self.connection.idle_max {
+        if idle_time >= self.connection.idle_max || self.connection.generation.is_past() {
             return None;
         }
         self.into_open()
@@ -109,7 +112,7 @@ impl ConnectError {
 impl Pool {
     pub(crate) fn new(dial: DialMap) -> Rc<Self> {
         Rc::new(Self {
-            connector: Connector::new(dial),
+            connector: Connector::for_requests(dial),
             idle: RefCell::default(),
             multiplexed: RefCell::default(),
             connect_lock: RefCell::default(),
@@ -204,6 +207,7 @@ impl Pool {
         // In a rush, the requests then connect back to back, which measurably saves kernel time.
         wait_for_ready_tasks().await;
 
+        let generation = Generation::now();
         let (stream, version) = self
             .connector
             .connect_for(client, target, purpose, timeout)
@@ -213,7 +217,11 @@ impl Pool {
         super::streams::enable_keep_alive(&stream, version);
 
         let sender = match version {
-            HttpVersion::Http1 => Sender::Http1(Http1Connection::new(stream)),
+            HttpVersion::Http1 => {
+                let mut connection = Http1Connection::new(stream);
+                connection.generation = generation;
+                Sender::Http1(connection)
+            }
             HttpVersion::Http2 => {
                 // The connector remembers that this target speaks HTTP/2. After a failed handshake,
                 // it must find that out again.
@@ -229,7 +237,7 @@ impl Pool {
                         .borrow_mut()
                         .entry(Arc::clone(target))
                         .or_default()
-                        .push(pooled);
+                        .push((generation, pooled));
                 }
 
                 Sender::Http2(shared)
@@ -258,7 +266,9 @@ impl Pool {
     ) -> Option<Sender> {
         if !target.protocol.is_default()
             && let Some(multiplexed) = self.multiplexed.borrow().get(target)
-            && let Some(pooled) = multiplexed.iter().find(|it| it.has_free_stream())
+            && let Some((_, pooled)) = multiplexed
+                .iter()
+                .find(|(generation, it)| !generation.is_past() && it.has_free_stream())
         {
             return Some(Sender::Http2(pooled.share()));
         }
@@ -297,7 +307,7 @@ impl Pool {
             .borrow_mut()
             .retain(|_, connect_lock| Rc::strong_count(connect_lock) > 1);
         self.multiplexed.borrow_mut().retain(|_, multiplexed| {
-            multiplexed.retain(Http2Connection::is_worth_keeping);
+            multiplexed.retain(|(generation, it)| !generation.is_past() && it.is_worth_keeping());
             !multiplexed.is_empty()
         });
     }

@@ -6,7 +6,7 @@ use socket2::{SockRef, TcpKeepalive};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use twinsite_connector::{HttpVersion, Socket, Stream};
+use twinsite_connector::{HttpVersion, Socket, Stream, ends_at_target_host, tcp_connection};
 
 /// The default of `response_timeout` and `body_idle_timeout`. Only another value applies to a quiet
 /// stream.
@@ -43,16 +43,15 @@ pub(crate) fn may_be_quiet(headers: &HeaderMap) -> bool {
     has_type(headers, &["application/grpc", "text/event-stream"])
 }
 
-pub(crate) fn tcp_socket(stream: &Stream) -> Option<&TcpStream> {
-    let socket = match stream {
+fn socket_of(stream: &Stream) -> &Socket {
+    match stream {
         Stream::Left(socket) => socket,
         Stream::Right(tls) => tls.get_ref().0,
-    };
-    if let Socket::Left(socket) = socket {
-        Some(socket)
-    } else {
-        None
     }
+}
+
+pub(crate) fn tcp_socket(stream: &Stream) -> Option<&TcpStream> {
+    tcp_connection(socket_of(stream))
 }
 
 /// Makes the close of a connection a reset.
@@ -72,7 +71,7 @@ pub(crate) fn watch_closely(stream: &Stream, is_close: bool) -> Option<(SocketAd
     } else {
         (DEFAULT_TIMEOUT, 75 * SECOND, 9)
     };
-    let socket = tcp_socket(stream)?;
+    let socket = tcp_socket(stream).filter(|_| ends_at_target_host(socket_of(stream)))?;
     let keepalive = TcpKeepalive::new()
         .with_time(time)
         .with_interval(interval)

@@ -182,8 +182,8 @@ impl AsyncWrite for Direct<'_> {
     #[inline]
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self.0 {
-            Stream::Left(_) => Poll::Ready(Ok(())),
-            Stream::Right(_) => Pin::new(&mut *self.0).poll_flush(cx),
+            Stream::Left(Socket::Left(_)) => Poll::Ready(Ok(())),
+            _ => Pin::new(&mut *self.0).poll_flush(cx),
         }
     }
 

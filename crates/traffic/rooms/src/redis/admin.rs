@@ -213,8 +213,10 @@ pub fn version_warning<'a>(
 /// A call waits for as long as the server replies `BUSY`, so the caller must limit its time.
 pub struct RedisAdmin {
     server: RedisServer,
-    /// The address at which other servers reach this one.
+    /// The server's address in the specification.
     at: SocketAddr,
+    /// The address at which other servers reach this one.
+    announced: SocketAddr,
     response_timeout: Duration,
     live: Mutex<Option<Arc<StoreConnection>>>,
     repair: Mutex<FileRepair>,
@@ -226,10 +228,17 @@ impl RedisAdmin {
         Self {
             server,
             at,
+            announced: at,
             response_timeout: ANSWER_TIMEOUT,
             live: Mutex::default(),
             repair: Mutex::default(),
         }
+    }
+
+    /// Sets another address at which the other servers reach this one, as with transit.
+    #[must_use]
+    pub fn known_as(self, announced: SocketAddr) -> Self {
+        Self { announced, ..self }
     }
 
     /// Sets the response timeout. The default suits an idle server on the same host.
@@ -349,7 +358,7 @@ impl RedisAdmin {
 
     /// Makes the server a replica of `other`. Data that `other` lacks is lost.
     pub async fn follow(&self, other: SocketAddr) -> Result<(), StoreDownReason> {
-        self.configure_replication().await?;
+        self.configure_replication(other).await?;
         self.set("min-replicas-to-write", "0").await?;
         self.abort_hand_over().await?;
         self.run_command(&[
@@ -369,7 +378,7 @@ impl RedisAdmin {
 
     /// Swaps roles with the replica as soon as the replica has caught up.
     pub async fn hand_over(&self, other: SocketAddr) -> Result<(), StoreDownReason> {
-        self.configure_replication().await?;
+        self.configure_replication(other).await?;
         let host = other.ip().to_string();
         let port = other.port().to_string();
         let timeout_ms = HAND_OVER_TIMEOUT.to_string();
@@ -388,16 +397,19 @@ impl RedisAdmin {
     }
 
     /// Configures the server for replication. All servers of a cluster share the same credentials.
-    async fn configure_replication(&self) -> Result<(), StoreDownReason> {
-        // The primary must know the replica by its address in the specification.
-        self.set("replica-announce-ip", &self.at.ip().to_string())
+    async fn configure_replication(&self, other: SocketAddr) -> Result<(), StoreDownReason> {
+        // In a hand-over, the primary finds its replica by the address at which it reaches it.
+        self.set("replica-announce-ip", &self.announced.ip().to_string())
             .await?;
-        self.set("replica-announce-port", &self.at.port().to_string())
+        self.set("replica-announce-port", &self.announced.port().to_string())
             .await?;
 
-        // The primary's firewall admits only that address. Redis 6 lacks the setting, and connects
-        // from the first address of its `bind`.
-        let source = self.at.ip().to_string();
+        // The primary's firewall admits only the address in the specification. With transit, the other
+        // end is this host's node. Redis 6 lacks the setting, and connects from the first address of
+        // its `bind`.
+        let is_through_node = other.ip().is_loopback() && !self.at.ip().is_loopback();
+        let source = if is_through_node { other } else { self.at };
+        let source = source.ip().to_string();
         self.rejection(&["CONFIG", "SET", "bind-source-addr", &source])
             .await?;
 

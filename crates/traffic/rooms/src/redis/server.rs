@@ -16,8 +16,11 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
-use twinsite_connector::{TlsSetupError, refresh, resolve};
+use twinsite_connector::{
+    ConnectError, Socket, TlsSetupError, refresh, resolve, source, tcp_connection, transit,
+};
 use twinsite_model::dial::DialMap;
+use twinsite_model::transit::is_public;
 
 /// Time after which a connection ends if the server's host acknowledges no packet.
 pub const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -25,7 +28,7 @@ pub const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A plain or TLS connection to a server.
-pub type RedisStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub type RedisStream = Either<Socket, Box<TlsStream<Socket>>>;
 
 /// Makes the close of a connection discard its undelivered commands. After an ordinary close, the
 /// kernel keeps retransmitting, and the server may execute those commands much later.
@@ -34,7 +37,7 @@ pub fn reset_on_close(stream: &RedisStream) {
         Either::Left(plain) => plain,
         Either::Right(secured) => secured.get_ref().0,
     };
-    drop(SockRef::from(socket).set_linger(Some(Duration::ZERO)));
+    drop(tcp_connection(socket).map(TcpStream::set_zero_linger));
 }
 
 /// Makes the kernel notice a lost host, also while a blocked command leaves the connection idle.
@@ -66,6 +69,8 @@ pub struct RedisServer {
     pub credentials: RedisCredentials,
     /// Whether an endpoint rejects the server while it is a replica.
     pub must_be_primary: bool,
+    /// Whether the cluster manages the server, so that the plan of transit must know it.
+    pub is_managed: bool,
     /// How addresses are reached from this node.
     pub dial: DialMap,
     /// Timeout for name resolution, for connecting to each address, and for the handshakes.
@@ -117,6 +122,7 @@ impl RedisServer {
             tls,
             credentials: RedisCredentials::default(),
             must_be_primary: false,
+            is_managed: false,
             dial: DialMap::default(),
             connect_timeout: Duration::from_millis(500),
         })
@@ -137,13 +143,20 @@ impl RedisServer {
         } else {
             format!("{host}:{port}")
         };
+        if let Some(route) = transit::route_to(&name) {
+            return self.connect_through(&route).await;
+        }
+        if self.awaits_plan(&name) {
+            return Err(StoreDownReason::Refused);
+        }
+
         let addresses = resolve(&name, limit)
             .await
             .map_err(|_| StoreDownReason::Resolve)?;
 
         let mut why = StoreDownReason::Resolve;
         for address in addresses {
-            match timeout(limit, self.connect_to(self.dial.resolve(address))).await {
+            match timeout(limit, self.connect_to(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(reason)) => why = reason,
                 Err(_) => why = StoreDownReason::ConnectTimeout,
@@ -153,19 +166,45 @@ impl RedisServer {
         Err(why)
     }
 
+    /// Whether a direct connection might send clear text to a new server that needs transit.
+    fn awaits_plan(&self, name: &str) -> bool {
+        let Some(plan) = transit::plan().filter(|_| self.is_managed) else {
+            return false;
+        };
+        let may_need_transit = plan.has_transit() || self.host.parse().is_ok_and(is_public);
+        may_need_transit && !plan.knows(name)
+    }
+
+    async fn connect_through(
+        &self,
+        route: &transit::Route,
+    ) -> Result<RedisStream, StoreDownReason> {
+        let connected = transit::connect(route, self.connect_timeout).await;
+        let stream = connected.map_err(|error| match error {
+            ConnectError::Refused(error) => reason(&error),
+            ConnectError::Unresolved { .. } => StoreDownReason::Resolve,
+            ConnectError::Tls(_) => StoreDownReason::Tls,
+            ConnectError::Late(_) | ConnectError::HandshakeTimeout(_) => {
+                StoreDownReason::ConnectTimeout
+            }
+        })?;
+
+        let securing = self.secure(Socket::Right(Either::Right(stream)));
+        let secured = timeout(self.connect_timeout, securing).await;
+        secured.unwrap_or(Err(StoreDownReason::ConnectTimeout))
+    }
+
     async fn connect_to(&self, address: SocketAddr) -> Result<RedisStream, StoreDownReason> {
-        let stream =
-            twinsite_connector::source::connect(address)
-                .await
-                .map_err(|error| match error.kind() {
-                    std::io::ErrorKind::ConnectionRefused => StoreDownReason::Refused,
-                    std::io::ErrorKind::TimedOut => StoreDownReason::ConnectTimeout,
-                    _ => StoreDownReason::Closed,
-                })?;
+        let address = self.dial.resolve(source::without_hairpin(address));
+        let stream = source::connect(address).await.map_err(|it| reason(&it))?;
 
         // Commands are small and each waits for its answer.
         let _ = stream.set_nodelay(true);
-        drop(detect_dead_peer(&stream));
+        self.secure(Socket::Left(stream)).await
+    }
+
+    async fn secure(&self, stream: Socket) -> Result<RedisStream, StoreDownReason> {
+        drop(tcp_connection(&stream).map(detect_dead_peer));
 
         let Some((tls, name)) = &self.tls else {
             return Ok(Either::Left(stream));
@@ -196,6 +235,14 @@ impl RedisServer {
             .await
             .map_err(|_| StoreDownReason::Authentication)?;
         Ok((username, password))
+    }
+}
+
+fn reason(error: &std::io::Error) -> StoreDownReason {
+    match error.kind() {
+        std::io::ErrorKind::ConnectionRefused => StoreDownReason::Refused,
+        std::io::ErrorKind::TimedOut => StoreDownReason::ConnectTimeout,
+        _ => StoreDownReason::Closed,
     }
 }
 

@@ -16,7 +16,7 @@ use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 // Offsets in `struct tcp_info` (`include/uapi/linux/tcp.h`). The structure only grows at its end.
@@ -56,6 +56,16 @@ pub fn sending_connections(address: IpAddr) -> io::Result<Vec<OpenConnection>> {
     let states = StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT | closed;
     list(&BTreeSet::from([address]), states, |response| {
         connection(response).filter(|it| it.bytes_queued > 0)
+    })
+}
+
+/// Lists the other end and the local user of each established connection of this host. It blocks too.
+pub fn established_peers() -> io::Result<Vec<(SocketAddr, u32)>> {
+    let all = BTreeSet::from([Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()]);
+    list(&all, StateFlags::ESTABLISHED, |response| {
+        let socket = &response.header.socket_id;
+        let ip = socket.destination_address.to_canonical();
+        Some(((ip, socket.destination_port).into(), response.header.uid))
     })
 }
 
@@ -109,7 +119,8 @@ fn list<T>(
 }
 
 /// Asks the kernel for the TCP sockets in `states` at these local addresses, and returns what
-/// `read` extracts from each. The local port 0 stands for all. An IPv4 address does not match the
+/// `read` extracts from each. The local port 0 and an unspecified address stand for all.
+/// An IPv4 address does not match the
 /// IPv4-mapped address of a dual-stack socket.
 fn list_at_port<T>(
     addresses: &BTreeSet<IpAddr>,
@@ -119,6 +130,7 @@ fn list_at_port<T>(
 ) -> io::Result<Vec<T>> {
     let mut socket = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
     let mut found = Vec::new();
+    let has_all = addresses.iter().any(IpAddr::is_unspecified);
 
     for (family, socket_id) in [
         (AF_INET, SocketId::new_v4()),
@@ -147,7 +159,7 @@ fn list_at_port<T>(
 
         for response in socket.list(SockDiagMessage::InetRequest(request))? {
             if let SockDiagMessage::InetResponse(response) = response
-                && addresses.contains(&response.header.socket_id.source_address)
+                && (has_all || addresses.contains(&response.header.socket_id.source_address))
             {
                 found.extend(read(&response));
             }

@@ -74,8 +74,9 @@ const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
     --server sbg=ns3000002.ip-203-0-113.eu
   # Two servers at different hosters, with failover by DNS
   twinsite init --cluster wiki --service web \\
-    --site a=10.8.0.1 --site b=10.8.0.2 --witness c=10.8.0.3 \\
-    --instance a=10.8.0.1:3000 --instance b=10.8.0.2:3000 \\
+    --site a=192.0.2.10 --site b=198.51.100.10 \\
+    --witness c=203.0.113.10 \\
+    --instance a=192.0.2.10:3000 --instance b=198.51.100.10:3000 \\
     --public a=192.0.2.10 --public b=198.51.100.10 \\
     --dns-name wiki.example.org --dns-service cloudflare
 

@@ -4,8 +4,9 @@ use super::findings::Findings;
 use super::user::EffectiveUser;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
+use twinsite_connector::source::is_translated;
 use twinsite_floating_ip::{HostListener, HostListeners, is_local, relay_obstacle};
-use twinsite_node::tasks::local_ports;
+use twinsite_node::tasks::{local_address, local_ports};
 use twinsite_node::tasks::{may_hold, relayed_addresses, taken_ports, test_message};
 use twinsite_node_config::config::HostConfig;
 use twinsite_notify::NotificationTarget;
@@ -85,7 +86,18 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
     let here = |address: &SocketAddr| {
         address.ip().is_unspecified() || is_local(address.ip()).unwrap_or(true)
     };
-    if !here(&me.peer) {
+
+    // Files that are checked on another machine look like those of a host behind NAT.
+    let is_behind_nat = is_translated(me.peer) && *runner != EffectiveUser::Caller;
+    if is_behind_nat {
+        found.warnings.push(format!(
+            "this host does not have {}, so its node listens at all addresses; the router must \
+             forward the ports {} and {} to it",
+            me.peer.ip(),
+            me.peer.port(),
+            me.api.port()
+        ));
+    } else if !here(&me.peer) {
         let what = format!(
             "this host does not have {}, the address of {}: its files belong on another host, \
              or the address is missing",
@@ -121,6 +133,7 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
 
     let listeners = HostListeners::read().unwrap_or_default();
     for (key, address) in own {
+        let address = local_address(me, address);
         if !here(&address) {
             found.problems.push(format!(
                 "{key} {address}: this machine does not have that address"

@@ -6,17 +6,18 @@ mod link_quality;
 use crate::commands::inspect::status::SEGMENT_ONLY;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use twinsite_api::{Client, ClientOptions, ClientTls, v1};
 use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _};
+use twinsite_connector::source;
 use twinsite_consensus::{RedbDisk, TokioRuntime};
 use twinsite_floating_ip::is_local;
 use twinsite_model::NodeId;
 use twinsite_model::spec::NodeSpec;
+use twinsite_model::transit::TransitPlan;
 use twinsite_node::peer::{PeerClient, PeerError};
 use twinsite_node::tasks::{LARGE_PACKETS_LOST, TlsProbe, another_disk, refused};
 use twinsite_node_config::config::HostConfig;
@@ -272,7 +273,15 @@ fn known_with_another_disk(loaded: &HostConfig, states: &[v1::GetStateResponse])
 }
 
 fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
-    let dial = |address: SocketAddr| loaded.node.dial.resolve(address).to_string();
+    let dial = |address| {
+        let address = source::without_hairpin(address);
+        loaded.node.dial.resolve(address).to_string()
+    };
+
+    // Transit needs only the peer port of the other host.
+    let plan = TransitPlan::of(&loaded.spec, loaded.me.id);
+    let is_direct = |address: &str| plan.transit_to(address).is_none();
+
     let others = loaded
         .spec
         .nodes
@@ -306,7 +315,8 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             node: None,
             is_api: false,
         };
-        places.extend(loaded.spec.upstreams.iter().map(upstream));
+        let upstreams = loaded.spec.upstreams.iter();
+        places.extend(upstreams.filter(|it| is_direct(&it.address)).map(upstream));
 
         let store = loaded.spec.sessions.url.as_deref().and_then(host_and_port);
         places.extend(store.map(|address| PortTarget {
@@ -316,7 +326,9 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
             is_api: false,
         }));
 
-        let servers = loaded.spec.redis.servers.iter().map(|server| PortTarget {
+        let servers = loaded.spec.redis.servers.iter();
+        let servers = servers.filter(|it| is_direct(&it.address.to_string()));
+        let servers = servers.map(|server| PortTarget {
             what: format!("Redis beside {}", server.node),
             address: dial(server.address),
             node: None,

@@ -5,7 +5,10 @@ use crate::error::CliError;
 use std::path::Path;
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::validate;
-use twinsite_node_config::config;
+use twinsite_node::tasks::exposed_names;
+use twinsite_node_config::config::{self, HostConfig};
+use twinsite_node_config::founding;
+use twinsite_node_config::known_spec::KnownSpec;
 
 /// Whether a file is meant as a `cluster.toml`. A file with a syntax error counts too, so this does
 /// not parse the file.
@@ -44,6 +47,23 @@ pub(super) fn findings(spec: &ClusterSpec) -> Findings {
         }
     }
     found
+}
+
+/// Makes clear text at a public address a problem for a new cluster. An existing one must still start.
+pub(super) async fn judge_clear_text(loaded: &HostConfig, found: &mut Findings) {
+    let names = exposed_names(&loaded.spec, &loaded.me).await;
+    let names = names.iter().map(|line| format!("this host {line}"));
+
+    let is_new = founding::is_permitted(&loaded.node) && KnownSpec::current(&loaded.node).is_none();
+    if !is_new {
+        found.warnings.extend(names);
+        return;
+    }
+
+    let findings = validate::clear_text(&loaded.spec);
+    let lines: Vec<_> = findings.iter().map(ToString::to_string).collect();
+    found.warnings.retain(|warning| !lines.contains(warning));
+    found.problems.extend(lines.into_iter().chain(names));
 }
 
 #[cfg(test)]

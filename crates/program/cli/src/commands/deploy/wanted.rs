@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::{fs, io};
-use twinsite_model::NodeName;
+use twinsite_model::{NodeName, transit};
 use twinsite_node_config::config::{self, HostConfig};
 use twinsite_node_config::{exclusions_file, firewall, founding};
 
@@ -89,11 +89,18 @@ impl NetworkNeeds {
 
         let mut incoming_ports = BTreeSet::from([me.peer.port(), me.api.port()]);
         incoming_ports.extend(ips.clone().flat_map(|ip| &ip.ports));
-        incoming_ports.extend(spec.redis_server(me.id).map(|redis| redis.address.port()));
 
-        // The other site uses this host's upstreams. twinsite's firewall keeps strangers out.
+        // The other site uses this host's servers. twinsite's firewall keeps strangers out. With
+        // transit, the peer port suffices.
+        let ways = transit::targets(spec);
+        let is_direct = |address: &str| ways.get(address).is_none_or(Option::is_none);
+        let redis = spec.redis_server(me.id).map(|server| server.address);
+        let direct_redis = redis.filter(|it| is_direct(&it.to_string()));
+        incoming_ports.extend(direct_redis.map(|it| it.port()));
+
         let rules = firewall::HostRules::of_node(spec, me, &firewall::HostFacts::default());
-        let upstream_ports = spec.upstreams.iter().filter_map(firewall::upstream_port);
+        let upstreams = spec.upstreams.iter().filter(|it| is_direct(&it.address));
+        let upstream_ports = upstreams.filter_map(firewall::upstream_port);
         incoming_ports.extend(upstream_ports.filter(|port| rules.restricts(*port)));
 
         let interfaces = ips.filter_map(|ip| node.interface(ip).or(node.permanent_interface(ip)));
@@ -101,7 +108,7 @@ impl NetworkNeeds {
             listeners,
             interfaces: interfaces.map(|name| name.to_string()).collect(),
             incoming_ports,
-            redis: spec.redis_server(me.id).map(|server| server.address),
+            redis,
         }
     }
 }

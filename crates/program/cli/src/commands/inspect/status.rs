@@ -1,6 +1,7 @@
 //! `status`: prints the cluster's state, most important facts first. It also works without a
 //! quorum.
 
+use super::encryption_text::EncryptionStatus;
 use super::problem_text;
 use super::quorum::{NodeSurvey, ask};
 use super::spare_text;
@@ -53,6 +54,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
     let mut certificates = Vec::new();
     let mut hosts = Vec::new();
     let mut open_ports = Vec::new();
+    let mut encryption = EncryptionStatus::default();
 
     let mut bootstrap = None;
     if notice.is_none()
@@ -82,6 +84,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
         } else {
             checks.bootstrap_warning()
         };
+        encryption = EncryptionStatus::of(&checks);
         certificates = warnings;
         hosts = checks.differences;
         open_ports = checks.open_ports;
@@ -104,6 +107,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
         certificates,
         hosts,
         open_ports,
+        encryption,
         bootstrap,
         ..screen
     };
@@ -154,6 +158,7 @@ pub(super) struct StatusScreen<'a> {
     hosts: Vec<String>,
     /// The internal ports that twinsite's firewall does not close.
     open_ports: Vec<String>,
+    encryption: EncryptionStatus,
     /// The warning about hosts that may still found a cluster.
     bootstrap: Option<String>,
 }
@@ -169,6 +174,7 @@ impl<'a> StatusScreen<'a> {
             certificates: Vec::new(),
             hosts: Vec::new(),
             open_ports: Vec::new(),
+            encryption: EncryptionStatus::default(),
             bootstrap: None,
         })
     }
@@ -206,6 +212,7 @@ impl<'a> StatusScreen<'a> {
             "certificates_due": self.certificates,
             "host_differences": self.hosts,
             "open_ports": self.open_ports,
+            "encryption": self.encryption.json(),
             "application_moves": self.state.application_moves.iter()
                 .map(|made| json!({ "at_ms": made.at_ms, "to": made.to, "why": made.why }))
                 .collect::<Vec<_>>(),
@@ -350,6 +357,7 @@ impl<'a> StatusScreen<'a> {
             text.push_str(&format!("  open       {line}\n"));
         }
 
+        text.push_str(&self.encryption.text());
         for line in &self.certificates {
             text.push_str(&format!("{line}\n"));
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use twinsite_model::spec::{ProviderKind, UpstreamProtocol, UpstreamSpec};
-use twinsite_node_config::redis_settings::EndpointSettings;
+use twinsite_node_config::redis_settings::PrimarySource;
 
 const TEMPLATE: &str = include_str!("config.js");
 /// Default address of the announce endpoint, used without a node.toml.
@@ -171,7 +171,7 @@ fn redis(known: &RenderInput) -> Value {
     if let Some(endpoint) = known.node.as_ref().and_then(|node| node.redis.as_ref()) {
         return json!({ "host": endpoint.listen.ip(), "port": endpoint.listen.port() });
     }
-    if EndpointSettings::of(&known.spec).is_some() {
+    if PrimarySource::of(&known.spec).is_some() {
         return json!({ "host": "127.0.0.1", "port": REDIS_PORT });
     }
 

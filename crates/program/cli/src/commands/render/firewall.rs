@@ -8,6 +8,7 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::Path;
 use twinsite_model::spec::{NodeSpec, UpstreamSpec};
+use twinsite_model::transit;
 use twinsite_node::tasks::inspect_host;
 use twinsite_node_config::firewall::{HostFacts, HostRules, TABLE, upstream_port};
 
@@ -126,7 +127,10 @@ fn open_at_node(known: &RenderInput, node: &NodeSpec) -> Result<Vec<String>, Cli
         ports.join(", ")
     )];
 
-    if let Some(redis) = known.spec.redis_server(node.id) {
+    let ways = transit::targets(&known.spec);
+    if let Some(redis) = known.spec.redis_server(node.id)
+        && ways.get(&redis.address.to_string()) == Some(&None)
+    {
         let port = redis.address.port();
         open.push(format!(
             "input:   tcp dport {port} accept   (Redis: only from the hosts of nodes)"

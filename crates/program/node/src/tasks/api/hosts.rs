@@ -6,6 +6,7 @@ use crate::tasks::address::preflight::{eligible_ips, taken_ports};
 use crate::tasks::host_setup::{firewall, ports};
 use crate::tasks::monitor::notifications::{local_targets, test_message};
 use crate::tasks::shared::NodeShared;
+use crate::tasks::transit::direct;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -146,7 +147,13 @@ impl NodeBackend {
             }
             None => Default::default(),
         };
+        let exposed_names = match spec.node(self.shared.node.me) {
+            Some(me) if wanted.is_none() => direct::exposed_names(&spec, me).boxed().await,
+            _ => Vec::new(),
+        };
+
         let mut check = inspected.await.map_err(|error| error.to_string())?;
+        check.exposed_names = exposed_names;
         check.upstream_probes = upstreams.errors;
         check.responding_upstreams = upstreams.responding;
         check.peer_probes = peers.errors;
@@ -249,6 +256,7 @@ fn inspect(
             .chain(firewall::obstacle(config, spec, shared.node.me, true))
             .chain(former_room_store(shared, spec))
             .collect(),
+        direct_connections: direct::connections(shared, config),
         firewall: firewall::report(config, spec, shared.node.me),
         not_followed: wanted
             .map(|wanted| not_followed(shared, config, spec, wanted))

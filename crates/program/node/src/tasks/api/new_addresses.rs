@@ -5,10 +5,12 @@ use crate::tasks::shared::NodeShared;
 use futures_util::future::{join, join_all};
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
-use twinsite_connector::Connector;
+use twinsite_connector::{Connector, transit};
 use twinsite_health::{FailedProbe, UpstreamTarget, probe_port};
 use twinsite_model::ClusterSpec;
 use twinsite_model::dial::DialMap;
+use twinsite_model::spec::UpstreamSpec;
+use twinsite_model::transit::{TransitPlan, ports};
 
 /// Time for one probe. It fits into the second in which a node must answer a check of its host.
 const TIMEOUT: Duration = Duration::from_millis(700);
@@ -63,7 +65,16 @@ pub(super) async fn probe(
     } else {
         &[]
     };
-    let targets = probed.iter().map(UpstreamTarget::of);
+
+    // The other host carries no probe before the change is agreed. Its own node probes that upstream.
+    let plan = TransitPlan::of(wanted, shared.node.me);
+    let awaits_transit = |upstream: &UpstreamSpec| {
+        ports(wanted, upstream).any(|(address, _)| {
+            plan.transit_to(&address).is_some() && transit::route_to(&address).is_none()
+        })
+    };
+    let reachable = probed.iter().filter(|it| !awaits_transit(it));
+    let targets = reachable.map(UpstreamTarget::of);
 
     // Other health settings can make an unchanged upstream fail, so all are probed then.
     let new = targets.filter(|target| {

@@ -51,6 +51,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Settings with which a node calls its own cluster's public API.
+#[derive(Clone)]
 pub(crate) struct ClusterAccess {
     pub cluster: ClusterName,
     /// The node's certificates.

@@ -60,10 +60,17 @@ enum LoadedRules {
 
 impl LoadedRules {
     fn of(comments: &[String], wanted: RulesLabel) -> Self {
+        // Rules that were rendered on another machine admit all nodes, which does no harm.
+        let is_current = |label: RulesLabel| {
+            let is_rendered_elsewhere = !label.is_managed && label.carried.is_none();
+            label.content == wanted.content
+                && (label.carried == wanted.carried || is_rendered_elsewhere)
+        };
+
         match comments.iter().find_map(|it| RulesLabel::read(it)) {
             None if comments.is_empty() => Self::Absent,
             Some(label) if label.host != wanted.host => Self::Absent,
-            Some(label) if label.content == wanted.content => Self::Current,
+            Some(label) if is_current(label) => Self::Current,
             Some(label) if label.is_managed => Self::Outdated,
             Some(_) | None => Self::OutdatedManual,
         }
@@ -329,6 +336,7 @@ mod tests {
         let label = |host, content, is_managed| RulesLabel {
             host,
             content,
+            carried: None,
             is_managed,
         };
         let wanted = label(1, 1, true);

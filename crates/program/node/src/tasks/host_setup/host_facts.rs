@@ -9,7 +9,7 @@ use twinsite_floating_ip::is_local;
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{NodeSpec, UpstreamSpec};
 use twinsite_node_config::config::NodeConfig;
-use twinsite_node_config::firewall::{HostFacts, upstream_port};
+use twinsite_node_config::firewall::{HostFacts, is_transit_only, upstream_port};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,6 +52,7 @@ pub async fn inspect_host(config: &NodeConfig, spec: &ClusterSpec, me: &NodeSpec
         .names()
         .flat_map(|name| local_addresses(spec, name, me.id));
     facts.inner_addresses = listening.collect();
+    facts.is_transit_only = is_transit_only(&config.data);
     facts.metrics = config.metrics.as_ref().map(|metrics| metrics.listen);
     facts
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use twinsite_cluster_tasks::urgent_runtime;
+use twinsite_connector::source::listening_address;
 use twinsite_consensus::grpc::listen_with_small_segments;
 use twinsite_controller::FaultKind;
 use twinsite_model::spec::NodeSpec;
@@ -33,15 +34,16 @@ pub(in crate::tasks) async fn keep_current(listeners: ServerListeners, shared: A
             // Leases depend on this socket, so the urgent runtime must poll it.
             let runtime = urgent_runtime();
             let _entered = runtime.enter();
-            let bound = listen_with_small_segments(me.peer);
+            let bound = listen_with_small_segments(listening_address(me.peer));
             problems.extend(replace(&listeners.peer, me.peer, bound));
         }
         if has_moved(&listeners.api, me.api) {
-            let bound = TcpListener::bind(me.api).await;
+            let bound = TcpListener::bind(listening_address(me.api)).await;
             problems.extend(replace(&listeners.api, me.api, bound));
         }
         if let Some(proxy) = &shared.proxy {
-            let listening = proxy.listen_at(&me.http, &me.https).await;
+            let (http, https) = proxy_addresses(&me);
+            let listening = proxy.listen_at(&http, &https).await;
             problems.extend(listening.err().map(|error| error.to_string()));
         }
 
@@ -50,8 +52,28 @@ pub(in crate::tasks) async fn keep_current(listeners: ServerListeners, shared: A
     }
 }
 
+/// Returns the addresses at which the proxy listens for the node's `http` and for its `https`.
+pub(in crate::tasks) fn proxy_addresses(me: &NodeSpec) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
+    let local = |all: &[SocketAddr]| all.iter().map(|it| local_address(me, *it)).collect();
+    (local(&me.http), local(&me.https))
+}
+
+/// Only the address of `peer` or `api` may be behind NAT. A host must have any other one.
+pub fn local_address(node: &NodeSpec, address: SocketAddr) -> SocketAddr {
+    if [node.peer.ip(), node.api.ip()].contains(&address.ip()) {
+        listening_address(address)
+    } else {
+        address
+    }
+}
+
 fn has_moved(listener: &MovableListener, wanted: SocketAddr) -> bool {
-    listener.borrow().local_addr().is_ok_and(|at| at != wanted)
+    // Behind NAT, a listener has all addresses of the host.
+    let serves = |at: SocketAddr| {
+        let has_address = at.ip() == wanted.ip() || at.ip().is_unspecified();
+        has_address && at.port() == wanted.port()
+    };
+    listener.borrow().local_addr().is_ok_and(|at| !serves(at))
 }
 
 /// Returns the problem if the new address could not be bound. The former listener then stays.
@@ -87,7 +109,7 @@ pub(in crate::tasks) fn obstacles(now: &NodeSpec, wanted: &NodeSpec) -> Vec<Stri
     new.retain(|address| used.iter().all(|it| it.port() != address.port()));
 
     let obstacle = |address| {
-        let error = std::net::TcpListener::bind(address).err()?;
+        let error = std::net::TcpListener::bind(local_address(wanted, address)).err()?;
         Some(cannot_listen(address, &error))
     };
     new.into_iter().filter_map(obstacle).collect()

@@ -1,5 +1,5 @@
-//! The remainder of a node after a reload: the proxy and the relay, until their last connection has
-//! ended.
+//! The remainder of a node after a reload: the proxy, the relay and the transit, until their last
+//! connection has ended.
 
 use super::protocol::{ControlStream, Request, Response};
 use super::server::ReloadOrder;
@@ -9,7 +9,8 @@ use crate::tasks::address::guardian_handle::{GuardianHandle, GuardianTimeouts};
 use crate::tasks::address::relay::HostRelay;
 use crate::tasks::exclusions::follow_stored;
 use crate::tasks::shared::NodeShared;
-use futures_util::future::join;
+use crate::tasks::transit::HostTransit;
+use futures_util::future::{join, join3};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,7 @@ const GUARDIAN_TIMEOUT: Duration = Duration::from_hours(24);
 pub(in crate::tasks) struct Predecessor {
     /// The proxy, and the relay that carries its connections' packets; `None` without a proxy.
     host: Option<HostRelay>,
+    transit: Option<HostTransit>,
     /// The incarnation that the guardian watches, if this node has one.
     guarded: Option<Incarnation>,
     data: PathBuf,
@@ -69,6 +71,7 @@ impl Predecessor {
         let guarded = shared.guard.as_ref().map(|_| shared.node.incarnation);
         let this = Self {
             host: shared.relay.clone(),
+            transit: shared.transit.clone(),
             guarded,
             data,
             program,
@@ -105,7 +108,16 @@ impl Predecessor {
                 }
             };
 
-            let (started, ()) = join(start, carry).await;
+            // Other hosts never close some of these connections, such as a replication. They open
+            // new ones when the time is up.
+            let carry_transit = async {
+                if let (Some(transit), Some(host)) = (&this.transit, &this.host) {
+                    let waiting = timeout(host.limit, transit.connections_ended());
+                    ended.run_until_cancelled(waiting).await;
+                }
+            };
+
+            let (started, (), ()) = join3(start, carry, carry_transit).await;
             started
         }
     }

@@ -1,9 +1,11 @@
 //! Limits the connections to the peer and API servers. A client that opens connections endlessly
 //! can neither lock out others nor use up the proxy's descriptors.
 
+use crate::tasks::transit::HostTransit;
 use futures_util::Stream;
 use futures_util::stream::unfold;
 use parking_lot::{Mutex, MutexGuard};
+use rustix::net::{RecvFlags, recv};
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
@@ -15,7 +17,9 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+use tokio::time::timeout;
 use tonic::transport::server::{Connected, TcpConnectInfo};
+use twinsite_connector::transit::FIRST_BYTE;
 use twinsite_floating_ip::boot_now;
 use twinsite_model::BootTime;
 
@@ -27,6 +31,8 @@ const WARN_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum concurrent connections per source address. A node needs a few to each peer, an operator
 /// one.
 const PER_SOURCE_MAX: usize = 64;
+/// Time within which a connection to the peer port must send its first byte.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum concurrent connections in total.
 const TOTAL_MAX: usize = 512;
 
@@ -45,14 +51,17 @@ fn record_failure(problem: String) {
 /// Returns an endless stream of admitted connections. tonic's own stream retries a failed accept
 /// immediately, which would busy-loop on the threads that renew the lease.
 ///
-/// `listener` has the present listener, which changes with the port's address.
+/// `listener` has the present listener, which changes with the port's address. The connections that
+/// are recognised for `transit` go there, and do not count towards the limits.
 pub(crate) fn incoming(
     listener: watch::Receiver<Arc<TcpListener>>,
     at: &'static str,
+    transit: Option<HostTransit>,
 ) -> impl Stream<Item = io::Result<AdmittedConnection>> + Send {
     let acceptor = Acceptor {
         listener,
         at,
+        transit,
         limiter: ConnectionLimiter::default(),
         warned_at: None,
     };
@@ -67,6 +76,7 @@ struct Acceptor {
     listener: watch::Receiver<Arc<TcpListener>>,
     /// The name of the port, for metrics and messages.
     at: &'static str,
+    transit: Option<HostTransit>,
     limiter: ConnectionLimiter,
     warned_at: Option<Instant>,
 }
@@ -89,6 +99,13 @@ impl Acceptor {
                     continue;
                 }
             };
+
+            // The first byte of a transit link comes with the last packet of its TCP handshake.
+            if let Some(transit) = self.transit.as_ref().filter(|_| is_transit(&stream)) {
+                transit.accept(stream);
+                continue;
+            }
+
             let Some(slot) = self.limiter.try_acquire(from.ip()) else {
                 self.record_rejection();
                 continue;
@@ -138,24 +155,70 @@ impl Acceptor {
     }
 }
 
+/// Whether a connection has already sent the first byte of a transit link.
+fn is_transit(stream: &TcpStream) -> bool {
+    let mut first = [0];
+    let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
+    recv(stream, &mut first, flags).is_ok() && first == [FIRST_BYTE]
+}
+
+/// Waits for the first byte of a connection, and returns the connection unless it is a transit link.
+/// This finds the few links whose first byte was late.
+pub(crate) async fn unless_transit(
+    connection: AdmittedConnection,
+    transit: Option<HostTransit>,
+) -> Option<AdmittedConnection> {
+    let Some(transit) = transit else {
+        return Some(connection);
+    };
+
+    let mut first = [0];
+    let peeked = timeout(FIRST_BYTE_TIMEOUT, connection.stream.peek(&mut first));
+    peeked.await.ok()?.ok()?;
+    if first != [FIRST_BYTE] {
+        return Some(connection);
+    }
+
+    transit.accept(connection.stream);
+    None
+}
+
 /// Counts and limits the connections of each source address.
-#[derive(Debug, Clone, Default)]
-struct ConnectionLimiter(Arc<Mutex<HashMap<IpAddr, usize>>>);
+#[derive(Debug, Clone)]
+pub(crate) struct ConnectionLimiter {
+    per_source_max: usize,
+    total_max: usize,
+    counts: Arc<Mutex<HashMap<IpAddr, usize>>>,
+}
+
+impl Default for ConnectionLimiter {
+    fn default() -> Self {
+        Self::new(PER_SOURCE_MAX, TOTAL_MAX)
+    }
+}
 
 impl ConnectionLimiter {
+    pub(crate) fn new(per_source_max: usize, total_max: usize) -> Self {
+        Self {
+            per_source_max,
+            total_max,
+            counts: Arc::default(),
+        }
+    }
+
     fn counts(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.0.lock()
+        self.counts.lock()
     }
 
     fn is_full(&self) -> bool {
-        self.counts().values().sum::<usize>() >= TOTAL_MAX
+        self.counts().values().sum::<usize>() >= self.total_max
     }
 
-    fn try_acquire(&self, source: IpAddr) -> Option<ConnectionSlot> {
+    pub(crate) fn try_acquire(&self, source: IpAddr) -> Option<ConnectionSlot> {
         let mut taken = self.counts();
         let all: usize = taken.values().sum();
         let own = taken.get(&source).copied().unwrap_or_default();
-        if own >= PER_SOURCE_MAX || all >= TOTAL_MAX {
+        if own >= self.per_source_max || all >= self.total_max {
             return None;
         }
         taken.insert(source, own + 1);
@@ -168,7 +231,7 @@ impl ConnectionLimiter {
 
 /// One connection's slot, released on drop.
 #[derive(Debug)]
-struct ConnectionSlot {
+pub(crate) struct ConnectionSlot {
     limiter: ConnectionLimiter,
     source: IpAddr,
 }

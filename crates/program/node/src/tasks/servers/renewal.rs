@@ -87,13 +87,13 @@ pub(crate) fn start(
     tokio::spawn(supervisor.permanent("the watch of the certificate files", watching));
 }
 
-/// Returns the peer client of a process without the consensus. It follows the certificate and the
-/// exclusions of its node.
+/// Returns the peer client and the credentials of a process without the consensus. They follow the
+/// certificate and the exclusions of its node.
 pub(crate) fn connect_without_state(
     loaded: &HostConfig,
     first: TlsCredentials,
     stop: &CancellationToken,
-) -> Result<PeerClient, TlsError> {
+) -> Result<(PeerClient, LiveCredentials), TlsError> {
     let credentials = LiveCredentials::new(loaded, first);
     let peers = PeerClient::new(
         loaded.me.id,
@@ -103,8 +103,8 @@ pub(crate) fn connect_without_state(
     );
     tokio::spawn(follow_stored(loaded.node.data.clone(), credentials.membership().clone()).boxed());
     tokio::spawn(follow(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
-    tokio::spawn(credentials.follow_files(stop.clone()).boxed());
-    Ok(peers)
+    tokio::spawn(credentials.clone().follow_files(stop.clone()).boxed());
+    Ok((peers, credentials))
 }
 
 /// Replaces all peer connections whenever the certificate changes.

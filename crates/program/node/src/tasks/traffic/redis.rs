@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -19,6 +20,7 @@ use twinsite_cluster_tasks::{
     LocalRedisStatus, PermitIssuer, RedisControl, RedisEndpointStatus, RedisObservation,
     RedisPosition, RedisRoleChange,
 };
+use twinsite_connector::transit;
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::report::{REDIS_SILENCE_MAX, RedisAccessFailure, RedisCondition};
 use twinsite_controller::{RedisRole, RedisServerView, RedisView};
@@ -42,6 +44,8 @@ pub(crate) struct HostRedisStatus {
     pub local_server: LocalRedisStatus,
     /// The endpoint's latest counters, with their arrival time.
     endpoint: Arc<Mutex<Option<(Instant, RedisEndpointStats)>>>,
+    /// Whether the endpoint's last report said that its new connections follow the plan of transit.
+    uses_transit: Arc<AtomicBool>,
     /// Failure of the last completed inspection of the server.
     error: Arc<Mutex<Option<StoreDownReason>>>,
     /// The server's version, as of the last successful inspection.
@@ -62,6 +66,11 @@ impl HostRedisStatus {
     fn record_counts(&self, counts: RedisEndpointStats) {
         let now = Some((Instant::now(), counts));
         *self.endpoint.lock() = now;
+    }
+
+    /// Whether the endpoint is known to use transit.
+    pub(crate) fn uses_transit(&self) -> bool {
+        self.endpoint().is_some() && self.uses_transit.load(Ordering::Relaxed)
     }
 
     /// Returns the endpoint's counters; `None` if there is no endpoint or its counters are stale.
@@ -92,6 +101,7 @@ pub fn managed(node: &NodeConfig, at: SocketAddr) -> Option<RedisServer> {
     let mut server = RedisServer::new(&format!("redis://{at}"), None).ok()?;
     server.credentials = credentials(node);
     server.dial = node.dial.clone();
+    server.is_managed = true;
 
     let is_configured =
         node.sessions.password_file.is_some() || std::env::var_os(PASSWORD_VARIABLE).is_some();
@@ -116,13 +126,20 @@ pub fn failure(why: StoreDownReason) -> String {
     format!("{why}; {remedy}")
 }
 
+/// A server's address in the specification, and the one at which the other servers reach it.
+type ServerAddresses = (SocketAddr, SocketAddr);
+
+fn replication_address(server: SocketAddr) -> SocketAddr {
+    transit::plan().map_or(server, |plan| plan.replication_address(server))
+}
+
 /// Inspects and controls the local Redis server, and probes all servers.
 pub(crate) struct LocalRedisDriver {
     config: NodeConfig,
     status: HostRedisStatus,
-    admin: Mutex<Option<(SocketAddr, Arc<RedisAdmin>)>>,
+    admin: Mutex<Option<(ServerAddresses, Arc<RedisAdmin>)>>,
     /// The clients for probes, with the time of their last use.
-    probes: Mutex<BTreeMap<SocketAddr, (Instant, Arc<RedisAdmin>)>>,
+    probes: Mutex<BTreeMap<ServerAddresses, (Instant, Arc<RedisAdmin>)>>,
 }
 
 impl LocalRedisDriver {
@@ -136,9 +153,11 @@ impl LocalRedisDriver {
     }
 
     fn probe_client(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
+        // The second address changes when transit begins, which replaces the direct connection.
+        let addresses = (at, replication_address(at));
         let mut known = self.probes.lock();
         known.retain(|_, (used, _)| used.elapsed() < PROBE_IDLE_MAX);
-        let client = if let Some((_, client)) = known.get(&at) {
+        let client = if let Some((_, client)) = known.get(&addresses) {
             Arc::clone(client)
         } else {
             Arc::new(
@@ -146,21 +165,23 @@ impl LocalRedisDriver {
                     .with_response_timeout(PROBE_RESPONSE_TIMEOUT),
             )
         };
-        known.insert(at, (Instant::now(), Arc::clone(&client)));
+        known.insert(addresses, (Instant::now(), Arc::clone(&client)));
         Some(client)
     }
 
     fn admin(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
+        let addresses = (at, replication_address(at));
         let mut known = self.admin.lock();
-        if let Some((_, admin)) = known.as_ref().filter(|(known, _)| *known == at) {
+        if let Some((_, admin)) = known.as_ref().filter(|(known, _)| *known == addresses) {
             return Some(Arc::clone(admin));
         }
 
         // A busy server also delays the login.
         let mut server = managed(&self.config, at)?;
         server.connect_timeout = REDIS_SILENCE_MAX;
-        let admin = Arc::new(RedisAdmin::new(server, at).with_response_timeout(REDIS_SILENCE_MAX));
-        *known = Some((at, Arc::clone(&admin)));
+        let admin = RedisAdmin::new(server, at).known_as(addresses.1);
+        let admin = Arc::new(admin.with_response_timeout(REDIS_SILENCE_MAX));
+        *known = Some((addresses, Arc::clone(&admin)));
         Some(admin)
     }
 }
@@ -219,18 +240,29 @@ impl RedisControl for LocalRedisDriver {
 
     async fn change_role(&self, at: SocketAddr, order: RedisRoleChange) {
         let Some(admin) = self.admin(at) else { return };
+
+        // The agreed state may have a new server a moment before the plan does.
+        if let RedisRoleChange::Follow(other) | RedisRoleChange::HandOver(other) = order
+            && transit::plan().is_some_and(|plan| !plan.knows(&other.to_string()))
+        {
+            return;
+        }
+
         let done = match order {
             RedisRoleChange::Lead { paired } => admin.lead(paired).await,
-            RedisRoleChange::Follow(other) => admin.follow(other).await,
-            RedisRoleChange::HandOver(other) => admin.hand_over(other).await.inspect(|()| {
-                if let Some(replica) = managed(&self.config, other) {
-                    tokio::spawn(
-                        RedisAdmin::new(replica, other)
-                            .request_acknowledgement()
-                            .boxed(),
-                    );
-                }
-            }),
+            RedisRoleChange::Follow(other) => admin.follow(replication_address(other)).await,
+            RedisRoleChange::HandOver(other) => admin
+                .hand_over(replication_address(other))
+                .await
+                .inspect(|()| {
+                    if let Some(replica) = managed(&self.config, other) {
+                        tokio::spawn(
+                            RedisAdmin::new(replica, other)
+                                .request_acknowledgement()
+                                .boxed(),
+                        );
+                    }
+                }),
         };
 
         if let Err(why) = done {
@@ -242,6 +274,11 @@ impl RedisControl for LocalRedisDriver {
             );
         }
     }
+}
+
+/// A replica that bypasses the transit follows nobody, and so gets its order again.
+fn followed_server(address: SocketAddr) -> Option<SocketAddr> {
+    transit::plan().map_or(Some(address), |plan| plan.followed_server(address))
 }
 
 fn observation(seen: &RedisServerInfo) -> RedisObservation {
@@ -265,7 +302,7 @@ fn observation(seen: &RedisServerInfo) -> RedisObservation {
 
     RedisObservation {
         server,
-        follows: seen.follows,
+        follows: seen.follows.and_then(followed_server),
         paired: seen.paired,
         history: seen.history,
         acknowledged: seen.acknowledged,
@@ -370,6 +407,9 @@ async fn serve_connection(
                 permits.confirm_stopped(upto.into());
             }
             if let Some(counts) = message.counts {
+                status
+                    .uses_transit
+                    .store(message.uses_transit, Ordering::Relaxed);
                 status.record_counts(counts);
             }
         }

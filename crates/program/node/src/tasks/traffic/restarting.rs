@@ -98,7 +98,7 @@ impl InstanceRestarter {
             raft,
             sessions,
             endpoint,
-            connector: Connector::new(dial),
+            connector: Connector::for_probes(dial),
             instances: instances.collect(),
         }
     }
