@@ -22,11 +22,13 @@ pub use protocol::{FIRST_BYTE, TLS_PROTOCOL};
 pub use server::{join, serve};
 
 use futures_util::future::BoxFuture;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use twinsite_model::NodeId;
 use twinsite_model::dial::DialMap;
 use twinsite_model::transit::{Transit, TransitPlan};
@@ -65,6 +67,9 @@ struct Settings {
     former_plan: Arc<TransitPlan>,
     securer: Arc<dyn LinkSecurer>,
     dial: DialMap,
+    /// Time since which each node's host responds, and the node does not. All clients share it, so
+    /// that the probes keep it current.
+    down_since: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// Lets this process use transit. Call it before the first connection to an upstream or to Redis.
@@ -82,6 +87,7 @@ pub fn configure(plan: Arc<TransitPlan>, securer: Arc<dyn LinkSecurer>, dial: Di
         former_plan,
         securer,
         dial,
+        down_since: Mutex::default(),
     }));
 }
 

@@ -45,7 +45,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-use twinsite_connector::{ClientEndpoints, LocalShortage, Purpose};
+use twinsite_connector::{ClientEndpoints, LocalShortage, Purpose, transit};
 use twinsite_model::spec::UpstreamProtocol;
 use twinsite_model::{RoomKey, UpstreamName};
 use upload::RequestBody;
@@ -575,6 +575,7 @@ impl Exchange {
         // connection.
         let mut needs_new_connection =
             self.request.upgrade.is_some() || upstream.target.proxy_protocol.is_some();
+        let mut is_repetition = false;
         let purpose = self.purpose(upstream);
         loop {
             let connection = if needs_new_connection {
@@ -630,18 +631,23 @@ impl Exchange {
                 Err(error) => error,
             };
 
+            // With transit, a crash of the carrying node looks like a closed pooled connection. The
+            // next connection waits for its restart, so that the client keeps its upstream.
+            let may_be_stale =
+                reused || (!is_repetition && transit::route_to(&upstream.target.address).is_some());
+
             match error {
-                // Nothing was sent, so any request can be retried with its body. After a pooled
+                // Nothing was sent, so any request can be retried with its body. After a stale
                 // connection, the same upstream gets another try.
                 UpstreamError::Unsent(body) => {
                     self.request.body = body;
-                    if !reused {
+                    if !may_be_stale {
                         return Err(AttemptError::Unreached);
                     }
                 }
                 // The connection broke before the response. The upstream may have closed the pooled
                 // connection at the same moment.
-                UpstreamError::Lost(_) if reused && self.is_repeatable() => {}
+                UpstreamError::Lost(_) if may_be_stale && self.is_repeatable() => {}
                 UpstreamError::Body(problem) => return Err(AttemptError::Client(problem)),
                 UpstreamError::Vanished => {
                     return Err(AttemptError::MaybeExecuted(RequestError::Unreachable));
@@ -665,8 +671,9 @@ impl Exchange {
                 }
             }
 
-            // The pooled connection was stale, which is no failure of the upstream.
+            // The connection was stale, which is no failure of the upstream.
             needs_new_connection = true;
+            is_repetition = true;
         }
     }
 

@@ -59,8 +59,6 @@ struct NodeLinks {
     opening_spares: usize,
     /// Whether the last attempt has failed. Other nodes then come first.
     is_doubted: bool,
-    /// Time since which the node's host responds, and the node does not.
-    down_since: Option<Instant>,
 }
 
 /// Opens one transit connection, without spare links and without a wait for a restart.
@@ -126,7 +124,9 @@ impl TransitClient {
                 Ok(Ok(reply)) => return reply.result(&request.address, timeout).map(|()| link),
                 // The node has restarted since this link was opened.
                 Ok(Err(_)) if is_spare => {}
-                Ok(Err(error)) => return Err(self.record_down(node, error.into())),
+                Ok(Err(error)) => {
+                    return Err(self.record_down(&route.settings, node, error.into()));
+                }
                 Err(_) => {
                     self.with_node(node, |links| links.is_doubted = true);
                     return Err(ConnectError::Late(timeout));
@@ -212,7 +212,7 @@ impl TransitClient {
         let mut stream = match connecting.await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
-                return Err(self.record_down(node, error.into()));
+                return Err(self.record_down(settings, node, error.into()));
             }
             Ok(Err(error)) => return Err(self.record_doubt(node, disambiguate(error, peer).into())),
             Err(_) => return Err(self.record_doubt(node, ConnectError::Late(limit))),
@@ -225,14 +225,14 @@ impl TransitClient {
         };
         let link = match timeout(limit, handshake).await {
             Ok(Ok(link)) => link,
-            Ok(Err(error)) => return Err(self.record_down(node, error.into())),
-            Err(_) => return Err(self.record_down(node, ConnectError::HandshakeTimeout(limit))),
+            Ok(Err(error)) => return Err(self.record_down(settings, node, error.into())),
+            Err(_) => {
+                return Err(self.record_down(settings, node, ConnectError::HandshakeTimeout(limit)));
+            }
         };
 
-        self.with_node(node, |links| {
-            links.is_doubted = false;
-            links.down_since = None;
-        });
+        self.with_node(node, |links| links.is_doubted = false);
+        settings.down_since.lock().remove(&node);
         Ok(link)
     }
 
@@ -243,11 +243,10 @@ impl TransitClient {
     }
 
     /// Records a failure of the node alone. Returns it only after the time for a restart.
-    fn record_down(&self, node: NodeId, error: ConnectError) -> ConnectError {
-        let down_since = self.with_node(node, |links| {
-            links.is_doubted = true;
-            *links.down_since.get_or_insert_with(Instant::now)
-        });
+    fn record_down(&self, settings: &Settings, node: NodeId, error: ConnectError) -> ConnectError {
+        self.with_node(node, |links| links.is_doubted = true);
+        let mut times = settings.down_since.lock();
+        let down_since = times.entry(node).or_insert_with(Instant::now);
 
         if down_since.elapsed() < RESTART_TIME {
             transit_is_unavailable()

@@ -61,6 +61,7 @@ fn route(peers: &[SocketAddr], target: SocketAddr) -> Route {
         former_plan: Arc::default(),
         securer: Arc::new(WithoutTls),
         dial: DialMap::default(),
+        down_since: Mutex::default(),
     };
     Route {
         settings: Arc::new(settings),
@@ -163,6 +164,21 @@ async fn a_node_that_stays_down_makes_its_target_unreachable() {
     tokio::time::resume();
     let probe = prober.connect(&route, Purpose::Probe, SOON).await;
     assert_eq!(kind_of(probe), ErrorKind::ConnectionRefused);
+}
+
+#[tokio::test]
+async fn a_probe_ends_the_outage_that_another_client_has_seen() {
+    let (node, peer) = closed_port();
+    let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = target.local_addr().unwrap();
+    let route = route(&[peer], address);
+    connect(&route, SOON).await.unwrap_err();
+    assert_eq!(route.settings.down_since.lock().len(), 1);
+
+    start_node(node, address);
+    let prober = TransitClient::new(Patience::GivesUp);
+    prober.connect(&route, Purpose::Probe, SOON).await.unwrap();
+    assert!(route.settings.down_since.lock().is_empty());
 }
 
 #[tokio::test]
