@@ -53,9 +53,9 @@ impl WebSocket {
 
     /// Returns the cookie that keeps a client at its upstream.
     fn cookie(&self) -> String {
-        let mut lines = self.welcome.lines();
-        let line = lines.find(|line| line.to_lowercase().starts_with("set-cookie"));
-        line.unwrap().split([' ', ';']).nth(1).unwrap().to_owned()
+        let mut words = self.welcome.split([' ', ';']);
+        let cookie = words.find(|word| word.starts_with("twinsite-upstream="));
+        cookie.unwrap().to_owned()
     }
 }
 
@@ -252,6 +252,7 @@ fn a_reload_a_crash_and_a_full_link_move_nothing() {
     let copies = full_copies(&hosters, SBG);
 
     let mut carried = join(&hosters, PUBLIC_A, "r", &cookie);
+    assert!(carried.welcome.contains("web-b"));
     hosters.0.host(SBG).must("systemctl reload twinsite-node");
     carried.assert_echo("after-the-reload");
     drop(carried);
@@ -295,7 +296,9 @@ fn fill_the_link(hosters: &Hosters, cookie: &str) {
 
             // An instance closes a silent WebSocket.
             if room % 1_000 == 999 {
-                sockets.iter_mut().for_each(|it| it.assert_echo("alive"));
+                for socket in &mut sockets {
+                    socket.assert_echo("alive");
+                }
             }
         }
         sockets
@@ -306,13 +309,14 @@ fn fill_the_link(hosters: &Hosters, cookie: &str) {
         .type_in("tc qdisc add dev switch root tbf rate 50mbit burst 64k latency 50ms");
     hosters.0.host(GRA).must(&format!(
         "systemd-run --unit transfer sh -c 'curl -s --parallel --parallel-max 50 -H \"Host: \
-         wiki.example.org\" -H \"Cookie: {}\" http://{PUBLIC_A}/large?[1-9999999] > /dev/null'",
-        cookie
+         wiki.example.org\" -H \"Cookie: {cookie}\" http://{PUBLIC_A}/large?[1-9999999] > /dev/null'"
     ));
 
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(30) {
-        sockets.iter_mut().for_each(|it| it.send("busy").unwrap());
+        for socket in &mut sockets {
+            socket.send("busy").unwrap();
+        }
         for socket in &mut sockets {
             assert!(read_message(&mut socket.stream).unwrap().contains("busy"));
         }

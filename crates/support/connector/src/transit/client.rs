@@ -227,7 +227,11 @@ impl TransitClient {
             Ok(Ok(link)) => link,
             Ok(Err(error)) => return Err(self.record_down(settings, node, error.into())),
             Err(_) => {
-                return Err(self.record_down(settings, node, ConnectError::HandshakeTimeout(limit)));
+                return Err(self.record_down(
+                    settings,
+                    node,
+                    ConnectError::HandshakeTimeout(limit),
+                ));
             }
         };
 
