@@ -242,14 +242,11 @@ fn a_reload_a_crash_and_a_full_link_move_nothing() {
     describe(&hosters, "twinsite", "--active-active");
     hosters.0.type_in(&guide_commands().1);
 
-    // A client of the owner at `a` stays at the upstream of `b`, where the primary is too.
+    // A client of the owner at `a` stays at the upstream of `b`.
     hosters.0.host(GRA).must("systemctl stop instance");
     let cookie = join(&hosters, PUBLIC_A, "r", "").cookie();
     hosters.start_instance(GRA, "web-a");
     hosters.wait_until_good();
-    hosters.twinsite("redis switch b-1");
-    hosters.wait_until_good();
-    let copies = full_copies(&hosters, SBG);
 
     let mut carried = join(&hosters, PUBLIC_A, "r", &cookie);
     assert!(carried.welcome.contains("web-b"));
@@ -257,6 +254,11 @@ fn a_reload_a_crash_and_a_full_link_move_nothing() {
     carried.assert_echo("after-the-reload");
     drop(carried);
     hosters.wait_until_good();
+
+    // A reload hands the primary over, so it moves to `b` only now.
+    hosters.twinsite("redis switch b-1");
+    hosters.wait_until_good();
+    let copies = full_copies(&hosters, SBG);
 
     let crashed_at = Instant::now();
     hosters
