@@ -12,6 +12,8 @@ use twinsite_tests::{build_folder, in_namespace, retry, skip};
 
 const PROBE_PATH: &str = "/planted-probe";
 const TCP_PORT: u16 = 8_000;
+/// An instance closes a WebSocket that is silent for 15 s.
+const PONG_INTERVAL: Duration = Duration::from_secs(4);
 
 /// A WebSocket to a sample instance, alone in its room.
 struct WebSocket {
@@ -43,6 +45,10 @@ impl WebSocket {
         self.stream
             .get_mut()
             .write_all(&[&head, text.as_bytes()].concat())
+    }
+
+    fn pong(&mut self) -> io::Result<()> {
+        self.stream.get_mut().write_all(&[0x8a, 0x80, 0, 0, 0, 0])
     }
 
     #[track_caller]
@@ -292,15 +298,14 @@ fn fill_the_link(hosters: &Hosters, cookie: &str) {
     let sent_cookie = cookie.to_owned();
     let mut sockets: Vec<_> = in_namespace(&hosters.0.switch, move || {
         let mut sockets: Vec<WebSocket> = Vec::new();
+        let mut ponged_at = Instant::now();
         for room in 0..5_000 {
             sockets.push(WebSocket::open(PUBLIC_A, &room.to_string(), &sent_cookie).unwrap());
             assert!(sockets[room].welcome.contains("web-b"));
 
-            // An instance closes a silent WebSocket.
-            if room % 1_000 == 999 {
-                for socket in &mut sockets {
-                    socket.assert_echo("alive");
-                }
+            if ponged_at.elapsed() > PONG_INTERVAL {
+                sockets.iter_mut().try_for_each(WebSocket::pong).unwrap();
+                ponged_at = Instant::now();
             }
         }
         sockets
