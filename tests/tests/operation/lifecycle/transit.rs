@@ -277,13 +277,15 @@ fn a_reload_a_crash_and_a_full_link_move_nothing() {
         assert_eq!(hosters.0.host(GRA).must("redis-cli set key value"), "OK");
     }
 
-    let before = hosters.wait_until_good();
+    // The cluster would otherwise move the leadership away from the owner's site during the load.
+    hosters.twinsite("members lead b-1");
+    let before = hosters.wait("the leader", |status| status["leader"] == "b-1");
     assert_eq!(primary(&before), "b-1");
     assert_eq!(full_copies(&hosters, SBG), copies);
 
     fill_the_link(&hosters, &cookie);
     let after = hosters.wait_until_good();
-    assert_eq!(after["term"], before["term"]);
+    assert_eq!(after["term"], before["term"], "{after:#}");
     assert_eq!(primary(&after), "b-1");
     let owner = |status: &Value| status["floating_ips"][0]["owner"].clone();
     assert_eq!(owner(&after), owner(&before));
