@@ -20,7 +20,7 @@ pub use drill::{assert_drill_holds, run_drill};
 pub use lab_support::{in_namespace, lab_is_possible, lab_namespaces, metric};
 pub use lone::LoneNode;
 pub use machine::DebianContainer;
-pub use managed_redis::{REDIS_COMMAND_TIMEOUT, RedisClient, admitted};
+pub use managed_redis::{REDIS_COMMAND_TIMEOUT, RedisClient};
 pub use ordinary_user::OrdinaryUser;
 pub use persistent_lab::PersistentLab;
 pub use probe::{http_get, http_ok, retry, wait_until};

@@ -7,13 +7,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 use twinsite_drill::process_name::ProcessName;
 use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
-use twinsite_model::spec::{HumanDuration, RedisSpec};
+use twinsite_model::spec::RedisSpec;
 use twinsite_model::{NodeName, Profile};
 
 /// How long a command waits for its response while there is no primary.
-pub const REDIS_COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-/// A timeout of commands that outlasts a failover with the timings `wan`.
-const WAN_COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
+pub const REDIS_COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Read timeout of the test client; far longer than that of any command.
 const HANGS_AFTER: Duration = Duration::from_secs(60);
 
@@ -69,18 +67,13 @@ impl RedisClient {
 }
 
 impl TestCluster {
-    /// Starts a cluster with a Redis at each site. Its commands wait long enough for any failover.
-    /// Without `redis-server`, skips the test and returns `None`.
+    /// Starts a cluster with a Redis at each site. Without `redis-server`, skips the test and returns
+    /// `None`.
     pub async fn start_with_managed_redis() -> Option<Self> {
-        let lab = Self::start_with_managed_redis_and(profile()).await?;
-        if lab.cluster.layout().profile == Profile::Wan {
-            lab.set_redis(|redis| redis.timeout = HumanDuration(WAN_COMMAND_TIMEOUT));
-        }
-        Some(lab)
+        Self::start_with_managed_redis_and(profile()).await
     }
 
-    /// Like [`Self::start_with_managed_redis`], with these timings and the default timeout of
-    /// commands.
+    /// Like [`Self::start_with_managed_redis`], with these timings.
     pub async fn start_with_managed_redis_and(profile: Profile) -> Option<Self> {
         require("redis-server")?;
         let shape = ClusterShape {
@@ -171,21 +164,4 @@ impl TestCluster {
             RedisClient::connect(endpoint).and_then(|mut client| client.ask(&["SET", "a", "b"]));
         written.is_ok_and(|answer| answer == "+OK")
     }
-}
-
-/// Returns the most writes that a change of primary may have lost, according to
-/// `twinsite redis show --json`. That is the writes in the reported time, which `in_time` counts,
-/// plus those that fit into the reported bytes.
-pub fn admitted(change: &Value, in_time: impl Fn(Duration) -> usize) -> usize {
-    /// Minimum size of a write in the replication stream.
-    const WRITE_BYTES: u64 = 60;
-    let loss = &change["may_lack"];
-    let Some(bytes) = loss["bytes"].as_u64() else {
-        return 0;
-    };
-    let Some(last) = loss["last_ms"].as_u64() else {
-        return usize::MAX;
-    };
-    in_time(Duration::from_millis(last))
-        + usize::try_from(bytes / WRITE_BYTES).unwrap_or(usize::MAX)
 }

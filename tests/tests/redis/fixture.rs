@@ -126,6 +126,17 @@ impl RedisLab {
             .clone()
     }
 
+    /// Connects directly to the server beside a node.
+    pub(super) fn server(&self, node: &NodeName) -> RedisClient {
+        let mut servers = self.test.cluster.layout().managed_servers();
+        let (_, address) = servers.find(|(host, _)| host.name == *node).unwrap();
+        Endpoint {
+            address,
+            ..self.endpoints[node].clone()
+        }
+        .connect()
+    }
+
     pub(super) fn wait_for_primary(&self, node: &NodeName) {
         self.show_when("the change of primary", |shown| {
             shown["primary"]["node"] == node.as_str()

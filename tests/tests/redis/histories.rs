@@ -11,7 +11,7 @@ mod messages;
 
 use super::fixture::RedisLab;
 use call::{Call, now, time_of_day};
-use checker::Loss;
+use checker::Failover;
 use clients::Clients;
 use fastrand::Rng;
 use faults::{Fault, Kind};
@@ -19,23 +19,22 @@ use messages::{Channel, Session};
 use serde_json::Value;
 use std::ops::Range;
 use std::time::{Duration, Instant};
+use twinsite_model::spec::RedisReplication;
 use twinsite_tests::count;
 
 /// Number of answers that each client must get between two faults.
 const ANSWERS_BETWEEN_FAULTS: u64 = 30;
-/// Minimum number of acknowledged writes that no loss excuses, on average for each fault.
+/// Minimum number of acknowledged writes, on average for each fault.
 const BINDING_WRITES_MIN: usize = 100;
 /// Maximum share of calls that get an error.
 const ERRORS_MAX_PERCENT: usize = 5;
-/// The interval of a loss of unknown size. A replica that is further behind must not take over.
-const IN_STEP_LAG_MAX: Duration = Duration::from_secs(30);
 
 /// What happened to the cluster while the clients ran.
 #[derive(Default)]
 struct Journal {
     /// Each fault, with the time until the cluster had recovered.
     faults: Vec<(Kind, Range<Duration>)>,
-    losses: Vec<Loss>,
+    failovers: Vec<Failover>,
     violations: Vec<String>,
 }
 
@@ -82,22 +81,13 @@ impl Journal {
             change["why"]
         );
 
-        if may_lack.is_null() {
-            return;
-        }
-        if !kind.may_lose_writes() {
+        if !may_lack.is_null() {
             self.violations
                 .push(format!("{kind:?} caused a possible loss: {change}"));
-            return;
         }
-
-        // The interval ends with the former primary's last use, at the earliest when it is revoked.
-        let interval = time(&may_lack["last_ms"]).unwrap_or(IN_STEP_LAG_MAX);
-        self.losses.push(Loss {
-            since: revoked.saturating_sub(interval),
-            revoked,
-            appointed,
-        });
+        if kind.may_fail_over() {
+            self.failovers.push(Failover { revoked, appointed });
+        }
     }
 
     /// Prints the errors by kind of fault. Those of planned changes are violations.
@@ -142,7 +132,7 @@ impl Journal {
             let closes: usize = periods.map(closed_in).sum();
 
             println!("{kind:?}: {closes} subscribers disconnected");
-            if closes > 0 && !kind.may_lose_writes() {
+            if closes > 0 && !kind.may_fail_over() {
                 self.violations
                     .push(format!("{kind:?} disconnected {closes} subscribers"));
             }
@@ -153,23 +143,18 @@ impl Journal {
     fn check_coverage(&mut self, history: &[Call]) {
         let errors = history.iter().filter(|call| !call.is_answered()).count();
         let unknown = history.iter().filter(|call| call.is_unknown()).count();
-        let writes = history
-            .iter()
-            .filter(|call| call.is_answered() && call.may_have_written());
-        let (excused, binding): (Vec<_>, Vec<_>) =
-            writes.partition(|call| self.losses.iter().any(|loss| loss.covers(call.ended)));
+        let is_write = |call: &&Call| call.is_answered() && call.may_have_written();
+        let writes = history.iter().filter(is_write).count();
         println!(
-            "{} faults, {} calls, {} refused, {unknown} unknown; {} writes had to last, and {} \
-             were excused by {} reported losses",
+            "{} faults, {} failovers, {} calls, {} refused, {unknown} unknown; {writes} writes had \
+             to last",
             self.faults.len(),
+            self.failovers.len(),
             history.len(),
             errors - unknown,
-            binding.len(),
-            excused.len(),
-            self.losses.len()
         );
 
-        let has_enough_writes = binding.len() >= BINDING_WRITES_MIN * self.faults.len();
+        let has_enough_writes = writes >= BINDING_WRITES_MIN * self.faults.len();
         let has_few_errors = errors * 100 <= history.len() * ERRORS_MAX_PERCENT;
         if self.faults.is_empty() || !has_enough_writes || !has_few_errors {
             self.violations
@@ -216,7 +201,7 @@ fn checked_history(
     let began = Instant::now();
     journal
         .violations
-        .extend(checker::check(&history, &journal.losses));
+        .extend(checker::check(&history, &journal.failovers));
     println!("the search took {:.1?}", began.elapsed());
     assert!(
         journal.violations.is_empty(),
@@ -224,6 +209,22 @@ fn checked_history(
         journal.violations.join("\n\n")
     );
     history
+}
+
+#[test]
+fn without_the_barrier_the_checker_finds_lost_writes() {
+    let Some(mut lab) = RedisLab::start() else {
+        return;
+    };
+    lab.test
+        .set_redis(|redis| redis.replication = RedisReplication::Asynchronous);
+
+    let clients = Clients::start(&lab, &mut seeded());
+    let journal = Journal::record(&mut lab, &clients, [Fault::ISOLATION].into_iter());
+    assert_ne!(
+        checker::check(&clients.finish(), &journal.failovers),
+        [""; 0]
+    );
 }
 
 mod sample {
@@ -238,7 +239,7 @@ mod sample {
 
         let faults = Fault::schedule(random.fork())
             .enumerate()
-            .take_while(|(index, _)| *index < Kind::ALL.len() || began.elapsed() < duration)
+            .take_while(|(index, _)| *index < Kind::FIRST_ROUND || began.elapsed() < duration)
             .map(|(_, fault)| fault);
         checked_history(lab, &mut random, faults);
     }

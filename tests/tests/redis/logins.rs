@@ -9,9 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use twinsite_drill::process_name::ProcessName;
 use twinsite_lab::wan;
-use twinsite_tests::{
-    REDIS_COMMAND_TIMEOUT, SocketIo, TestCluster, admitted, count, is_strict, time_limit,
-};
+use twinsite_tests::{REDIS_COMMAND_TIMEOUT, SocketIo, TestCluster, count, is_strict, time_limit};
 
 /// Number of concurrent users. Each request is two or three Redis commands.
 const VISITORS: usize = 20;
@@ -61,10 +59,10 @@ impl Drop for LoginServer {
 /// One visitor's results.
 #[derive(Debug, Default)]
 struct Visits {
-    /// When each visit was confirmed, and its number.
-    confirmed: Vec<(Instant, u64)>,
-    /// Confirmed visits that the server later forgot.
-    forgotten: Vec<Instant>,
+    /// The number of each confirmed visit.
+    confirmed: Vec<u64>,
+    /// Number of confirmed visits that the server later forgot.
+    forgotten: usize,
     errors: usize,
     longest: Duration,
 }
@@ -97,15 +95,10 @@ fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
         cookie = set.unwrap_or(cookie);
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         let number = body["visits"].as_u64().unwrap();
-        while seen
-            .confirmed
-            .last()
-            .is_some_and(|(_, last)| *last >= number)
-        {
-            seen.forgotten
-                .extend(seen.confirmed.pop().map(|(at, _)| at));
+        while seen.confirmed.pop_if(|last| *last >= number).is_some() {
+            seen.forgotten += 1;
         }
-        seen.confirmed.push((Instant::now(), number));
+        seen.confirmed.push(number);
         std::thread::sleep(PAUSE);
     }
 
@@ -221,13 +214,6 @@ async fn logins_survive_every_redis_fault() {
             RedisFault::Exchanged,
             RedisFault::CutOff,
         ] {
-            let moves = |lab: &TestCluster| {
-                lab.ask(&["redis", "show", "--json"]).json()["moves"]
-                    .as_array()
-                    .unwrap()
-                    .clone()
-            };
-            let before = moves(&lab).last().cloned();
             let stop = Arc::new(AtomicBool::new(false));
             let sim_clients: Vec<_> = (0..if is_strict() { VISITORS } else { VISITORS / 4 })
                 .map(|_| {
@@ -254,41 +240,16 @@ async fn logins_survive_every_redis_fault() {
                 longest <= time_limit(REDIS_COMMAND_TIMEOUT + Duration::from_millis(100)),
                 "{fault:?}: a request took {longest:?}"
             );
-            let forgotten: Vec<_> = seen
-                .iter()
-                .flat_map(|visits| &visits.forgotten)
-                .copied()
-                .collect();
-            let last = forgotten.iter().max();
-            let late = |window| {
-                forgotten
-                    .iter()
-                    .filter(|at| *last.unwrap() - **at <= window)
-                    .count()
-            };
-            let new: Vec<_> = moves(&lab)
-                .into_iter()
-                .rev()
-                .take_while(|change| Some(change) != before.as_ref())
-                .collect();
-            let admitted: usize = new.iter().map(|change| admitted(change, late)).sum();
-            assert!(
-                forgotten.len() <= admitted,
-                "{fault:?}: {} forgotten, {admitted} admitted: {new:?}",
-                forgotten.len()
-            );
-            if matches!(fault, RedisFault::Restarted | RedisFault::Exchanged) {
-                assert_eq!(forgotten.len(), 0, "{fault:?}: {new:?}");
-            }
+            let forgotten: usize = seen.iter().map(|visits| visits.forgotten).sum();
+            assert_eq!(forgotten, 0, "{fault:?}");
+
             let confirmed = seen
                 .iter()
                 .map(|visits| visits.confirmed.len())
                 .sum::<usize>();
             let errors = seen.iter().map(|visits| visits.errors).sum::<usize>();
             println!(
-                "round {round}, {fault:?}: {confirmed} visits, {} forgotten, {errors} errors, \
-                 longest {longest:?}",
-                forgotten.len()
+                "round {round}, {fault:?}: {confirmed} visits, {errors} errors, longest {longest:?}"
             );
         }
     }

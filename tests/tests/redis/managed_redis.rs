@@ -1,10 +1,10 @@
 //! The managed Redis, through the hosts' endpoints, while servers are killed, frozen, switched and
-//! cut off. No command hangs, every lost write is reported, and two servers are never used
+//! cut off. No command hangs, no acknowledged write is lost, and two servers are never used
 //! concurrently.
 
 use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -15,8 +15,8 @@ use twinsite_lab::wan;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{NodeName, Profile, SiteName, Timing};
 use twinsite_tests::{
-    REDIS_COMMAND_TIMEOUT, RedisClient, TestCluster, admitted, count, is_strict, profile, retry,
-    run, time_limit, wait_until,
+    REDIS_COMMAND_TIMEOUT, RedisClient, TestCluster, count, is_strict, profile, retry, run,
+    time_limit, wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(20);
@@ -35,29 +35,15 @@ fn pause() -> Duration {
     Duration::from_millis(if is_strict() { 5 } else { 20 })
 }
 
-#[derive(Debug, Clone)]
-struct AcknowledgedWrite {
-    key: String,
-    began: Instant,
-    acknowledged: Instant,
-}
-
-/// A key that was not found, although it was acknowledged before the read.
-#[derive(Debug)]
-struct MissedRead {
-    key: String,
-    requested_at: Instant,
-}
-
 /// Clients on every host that write keys and read each other's.
 struct Clients {
     stop: Arc<AtomicBool>,
-    written: Arc<Mutex<Vec<AcknowledgedWrite>>>,
-    missed: Arc<Mutex<Vec<MissedRead>>>,
+    /// The keys whose writes were acknowledged.
+    written: Arc<Mutex<Vec<String>>>,
+    /// The keys that a read did not find after that.
+    missed: Arc<Mutex<Vec<String>>>,
     errors: Arc<AtomicU64>,
     threads: Vec<JoinHandle<Duration>>,
-    /// Longest time that a command may take.
-    latency_max: Duration,
 }
 
 impl Clients {
@@ -69,7 +55,6 @@ impl Clients {
             missed: Arc::default(),
             errors: Arc::default(),
             threads: Vec::new(),
-            latency_max: REDIS_COMMAND_TIMEOUT + ON_TOP,
         };
 
         for (number, endpoint) in layout
@@ -106,11 +91,7 @@ impl Clients {
                 let answer = ask(&mut client, &["SET", &key, "{}", "EX", "3600"]);
                 longest = longest.max(began.elapsed());
                 if answer == "+OK" {
-                    written.lock().push(AcknowledgedWrite {
-                        key,
-                        began,
-                        acknowledged: Instant::now(),
-                    });
+                    written.lock().push(key);
                 } else {
                     assert!(answer.starts_with("-TRYAGAIN"), "{answer}");
                     errors.fetch_add(1, Ordering::Relaxed);
@@ -129,13 +110,13 @@ impl Clients {
             let mut client = RedisClient::connect(endpoint).unwrap();
             let mut longest = Duration::ZERO;
             while !stop.load(Ordering::Relaxed) {
-                let newest = written.lock().last().map(|written| written.key.clone());
+                let newest = written.lock().last().cloned();
                 if let Some(key) = newest {
                     let requested_at = Instant::now();
                     let answer = ask(&mut client, &["GET", &key]);
                     longest = longest.max(requested_at.elapsed());
                     if answer == "$-1" {
-                        missed.lock().push(MissedRead { key, requested_at });
+                        missed.lock().push(key);
                     }
                 }
                 std::thread::sleep(pause() * 3 / 5);
@@ -144,14 +125,13 @@ impl Clients {
         })
     }
 
-    /// Stops the clients, reads back every write, and returns the number lost. Asserts that the
-    /// changes of primary reported those losses.
-    fn end(self, lab: &TestCluster, endpoint: SocketAddr) -> usize {
+    /// Stops the clients, and asserts that every acknowledged write is there, and always was.
+    fn end(self, lab: &TestCluster, endpoint: SocketAddr) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
             let longest = thread.join().unwrap();
             assert!(
-                longest <= time_limit(self.latency_max),
+                longest <= time_limit(REDIS_COMMAND_TIMEOUT + ON_TOP),
                 "a command took {longest:?}"
             );
         }
@@ -162,7 +142,7 @@ impl Clients {
         let mut kept = Vec::new();
         for write in written {
             let found = loop {
-                let answer = ask(&mut client, &["GET", &write.key]);
+                let answer = ask(&mut client, &["GET", &write]);
                 if !answer.starts_with("-TRYAGAIN") {
                     break answer != "$-1";
                 }
@@ -181,49 +161,10 @@ impl Clients {
         );
 
         let shown = lab.ask(&["redis", "show", "--json"]).json();
-        let last = lost.iter().map(|write| write.acknowledged).max();
-        let late = |window| {
-            lost.iter()
-                .filter(|write| last.unwrap() - write.acknowledged <= window)
-                .count()
-        };
+        assert!(lost.is_empty(), "{lost:?} are lost: {shown:#}");
 
-        let moves = shown["moves"].as_array().unwrap();
-        let admitted = moves
-            .iter()
-            .map(|change| admitted(change, late))
-            .sum::<usize>();
-        assert!(
-            lost.len() <= admitted,
-            "{} are lost, {admitted} admitted: {lost:?} {shown:#}",
-            lost.len()
-        );
-
-        for missed in self.missed.lock().iter() {
-            let was_kept = kept.iter().find(|write| write.key == missed.key);
-            assert!(
-                was_kept.is_none_or(|write| write.acknowledged > missed.requested_at),
-                "{missed:?} is there, so another server was asked than the one that had it"
-            );
-        }
-
-        // A server loses only its last writes. A lost write after another server's kept write shows
-        // that both were in use.
-        for (first, write) in lost
-            .iter()
-            .flat_map(|first| kept.iter().map(move |write| (first, write)))
-        {
-            let of_other = write.began > first.acknowledged;
-            let later = lost
-                .iter()
-                .find(|later| of_other && later.began > write.acknowledged);
-            assert!(
-                later.is_none(),
-                "two servers were used concurrently: {first:?}, {write:?}, {later:?}"
-            );
-        }
-
-        lost.len()
+        let missed = self.missed.lock();
+        assert!(missed.is_empty(), "another server was asked for {missed:?}");
     }
 }
 
@@ -255,8 +196,8 @@ async fn an_isolated_site_stops_using_its_redis_before_failover() {
 
         clients.wait_for_writes();
         let errors = clients.errors.load(Ordering::Relaxed);
-        let lost = clients.end(&lab, lab.endpoint("sbg-2"));
-        println!("{site} cut off: {lost} writes lost, {errors} errors");
+        clients.end(&lab, lab.endpoint("sbg-2"));
+        println!("{site} cut off: {errors} errors");
     }
 }
 
@@ -283,7 +224,7 @@ async fn a_planned_redis_switch_loses_no_write() {
         assert_eq!(lab.redis_pair(), *other);
         clients.wait_for_writes();
         assert_eq!(clients.errors.load(Ordering::Relaxed), 0);
-        assert_eq!(clients.end(&lab, lab.endpoint("gra-2")), 0);
+        clients.end(&lab, lab.endpoint("gra-2"));
 
         let shown = lab.ask(&["redis", "show", "--json"]).json();
         assert_eq!(shown["primary"]["node"], other.as_str());
@@ -392,12 +333,7 @@ async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
         assert_eq!(ask(&mut client, &["SET", "after", "1"]), "+OK");
         lab.start_missing();
         assert_eq!(lab.redis_pair().as_str(), other);
-        let lost = clients.end(&lab, lab.endpoint(&orphan));
-        assert!(
-            fault != "switch" || lost == 0,
-            "a planned change lost {lost} writes"
-        );
-        println!("round {round}, {fault} without node {orphan}: {lost} writes lost");
+        clients.end(&lab, lab.endpoint(&orphan));
     }
 }
 
@@ -527,8 +463,9 @@ fn server(lab: &TestCluster, node: &NodeName) -> RedisClient {
     RedisClient::connect(address).unwrap()
 }
 
-/// Makes a server append to `/dev/full`, which rejects every write as a full disk does.
-fn fill_disk(server: &mut RedisClient) {
+/// Makes a server append to `/dev/full`, which rejects every write as a full disk does. Returns the
+/// links that lead there.
+pub(super) fn fill_disk(server: &mut RedisClient) -> Vec<PathBuf> {
     assert_eq!(ask(server, &["CONFIG", "GET", "dir"]), "*2");
     assert_eq!(server.receive().unwrap(), "dir");
     let folder = Path::new(&server.receive().unwrap()).join("appendonlydir");
@@ -536,13 +473,13 @@ fn fill_disk(server: &mut RedisClient) {
 
     // A rewrite opens the file with the next number. Files with smaller numbers are never opened
     // again.
-    for number in 1..10 {
-        let file = folder.join(format!("appendonly.aof.{number}.incr.aof"));
-        if !file.exists() {
-            std::os::unix::fs::symlink("/dev/full", file).unwrap();
-        }
+    let files = (1..200).map(|number| folder.join(format!("appendonly.aof.{number}.incr.aof")));
+    let links: Vec<_> = files.filter(|file| !file.exists()).collect();
+    for link in &links {
+        std::os::unix::fs::symlink("/dev/full", link).unwrap();
     }
     assert!(ask(server, &["BGREWRITEAOF"]).starts_with('+'));
+    links
 }
 
 fn wait_for_warning(lab: &TestCluster, node: &NodeName, text: &str) {
@@ -842,6 +779,44 @@ async fn a_cut_loses_no_key_to_an_empty_replica() {
     assert!(has_alarm);
 }
 
+#[test]
+fn the_silent_loss_of_the_standby_fails_no_command() {
+    let Some(lab) = super::fixture::RedisLab::start() else {
+        return;
+    };
+    let primary = lab.settle();
+    let standby = lab.other(&primary);
+    let [mut writer, mut reader] = [(); 2].map(|()| lab.endpoints[&primary].connect());
+
+    for leader in [&primary, &standby] {
+        lab.test
+            .ask(&["members", "lead", leader.as_str()])
+            .assert_success();
+        lab.cut(|from, _| *from == standby);
+
+        let longest = |client: &mut RedisClient, command| {
+            let began = Instant::now();
+            let mut longest = Duration::ZERO;
+            while began.elapsed() < Duration::from_secs(6) {
+                let sent = Instant::now();
+                assert!(ask(client, &[command, "n"]).starts_with(':'));
+                longest = longest.max(sent.elapsed());
+                std::thread::sleep(pause());
+            }
+            longest
+        };
+        let (write, read) = std::thread::scope(|scope| {
+            let read = scope.spawn(|| longest(&mut reader, "EXISTS"));
+            (longest(&mut writer, "INCR"), read.join().unwrap())
+        });
+        println!("{leader} led: a write took {write:?}, and a read {read:?}");
+        assert!(write <= time_limit(Duration::from_secs(3)));
+
+        lab.heal();
+        assert_eq!(lab.settle(), primary);
+    }
+}
+
 mod sample {
     use super::*;
 
@@ -851,16 +826,10 @@ mod sample {
             return;
         };
 
-        // A frozen server is replaced only after the default timeout.
-        lab.set_redis(|redis| redis.timeout = HumanDuration(SOON));
-
         for round in 0..count("TWINSITE_ROUNDS", 1) {
             for fault in ["kill", "freeze", "node"] {
                 let primary = lab.redis_pair();
-                let mut clients = Clients::start(&lab);
-                if fault == "freeze" {
-                    clients.latency_max += REDIS_COMMAND_TIMEOUT;
-                }
+                let clients = Clients::start(&lab);
                 clients.wait_for_writes();
                 let server = ProcessName::ManagedRedis(primary.clone());
                 let node = TestCluster::node(&primary);
@@ -880,11 +849,8 @@ mod sample {
                 clients.wait_for_writes();
 
                 let errors = clients.errors.load(Ordering::Relaxed);
-                let lost = clients.end(&lab, lab.endpoint("sbg-2"));
-                println!(
-                    "round {round}, {fault} of the Redis beside {primary}: {lost} writes lost, \
-                     {errors} errors"
-                );
+                clients.end(&lab, lab.endpoint("sbg-2"));
+                println!("round {round}, {fault} of the Redis beside {primary}: {errors} errors");
                 assert_eq!(
                     errors, 0,
                     "the other server takes over before any command times out"

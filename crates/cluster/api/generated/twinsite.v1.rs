@@ -198,6 +198,12 @@ pub struct RedisPrimary {
     /// Whether the primary accepts writes only with a replica.
     #[prost(bool, tag = "6")]
     pub paired: bool,
+    /// Whether the endpoints acknowledge a write only when every server that could take over has it.
+    #[prost(bool, tag = "7")]
+    pub synchronous: bool,
+    /// Whether `redis.replication` is synchronous, but some host may still run a node or an endpoint of 0.19.
+    #[prost(bool, tag = "8")]
+    pub synchronous_pending: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisMove {
@@ -6572,7 +6578,7 @@ pub struct CheckHostsResponse {
     /// The internal ports that twinsite's firewall does not close, one line for each cause. Another firewall may close them.
     #[prost(string, repeated, tag = "4")]
     pub open_ports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What protects the traffic to upstreams and Redis servers on other hosts.
+    /// The protection of the traffic to upstreams and Redis servers on other hosts.
     #[prost(enumeration = "Encryption", tag = "5")]
     pub encryption: i32,
     /// The exceptions of `ENCRYPTION_INCOMPLETE`, one line each.
@@ -6697,7 +6703,7 @@ pub struct HostCheck {
     /// The failed entries of `peer_probes` whose host has refused the connection. The path to it is open.
     #[prost(string, repeated, tag = "20")]
     pub refusing_peers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What still connects to other hosts directly, although the nodes carry that traffic. One line each.
+    /// The programs that still connect to other hosts directly, although the nodes carry that traffic. One line each.
     #[prost(string, repeated, tag = "21")]
     pub direct_connections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The upstreams whose host names lead this node's clear text to a public address, one line each.

@@ -1,7 +1,8 @@
 //! A node's tasks for the cluster-managed Redis that meeting servers share. `permits` allows this
 //! host's endpoint to use the primary, and `server` sets the role of the local server. `holder` is
-//! the endpoint's side. `probes`, `condition` and `status` collect the evidence for the leader.
+//! the endpoint's side. `probes`, `condition`, `barrier` and `status` collect the evidence for the leader.
 
+mod barrier;
 mod condition;
 mod control;
 mod holder;

@@ -12,12 +12,14 @@
 //!
 //! A server *responds* while its node's fresh report describes it, and `server` returns `None`
 //! otherwise. A node is *awaited* while its first report to a new leader may still arrive. A *good
-//! copy* lacks at most the last primary's most recent writes. A primary is impaired if it cannot
-//! write to its disk, or if the owner's host does not reach it.
+//! copy* has every acknowledged write (see `barrier`). With asynchronous replication, it may lack the
+//! most recent ones. A primary is impaired if it cannot write to its disk, or if the owner's host does
+//! not reach it.
 //!
 //! A server is *busy* while its node waits for a reply, and reports an old observation. A busy
 //! primary counts as responding until its node gives up. Any other busy server does not.
 
+mod barrier;
 mod copies;
 mod fitness;
 mod forecast;
@@ -43,8 +45,8 @@ use std::time::Duration;
 use twinsite_model::RedisSwitchKind;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    BootTime, Command, DisabledRule, NodeId, PrimaryToken, RedisCommand, RedisLoss, RedisMode,
-    RedisPrimary, RedisSwitch,
+    BootTime, Command, DisabledRule, NodeId, RedisCommand, RedisLoss, RedisMode, RedisPrimary,
+    RedisSwitch,
 };
 
 /// Timeout for two servers to swap roles gracefully, after which the old primary continues.
@@ -57,6 +59,11 @@ const FOLLOW_DELAY: Duration = Duration::from_mins(10);
 
 fn is_managed(view: &View<'_>) -> bool {
     !view.spec.redis.servers.is_empty()
+}
+
+/// Whether the leader may switch the primary without an operator.
+fn is_automatic(view: &View<'_>) -> bool {
+    !view.spec.policy.observe_only && view.state.pause.is_none()
 }
 
 /// Returns the next action for the managed Redis.
@@ -98,13 +105,10 @@ pub(crate) fn switch_command(
 
     // The cluster waits for a silent server, and the operator's choice discards that server's data.
     Ok(Some(match (&redis.primary, &redis.switch) {
-        (None, _) => appointment(view, None, (to, target), None),
-        (Some(last), Some(switch)) if switch.fenced => appointment(
-            view,
-            Some(last.token),
-            (to, target),
-            loss(view, last, (to, target)),
-        ),
+        (None, _) => appointment(view, Succession::First, (to, target)),
+        (Some(last), Some(switch)) if switch.fenced => {
+            appointment(view, Succession::Failover(last), (to, target))
+        }
         _ => begin(
             RedisSwitchKind::Discard,
             format!("without a good copy: {why}"),
@@ -198,31 +202,44 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     is_alone.then_some(Alarm::RedisAlone { node: primary.node })
 }
 
-fn appoint(
-    view: &View<'_>,
-    after: Option<PrimaryToken>,
-    next: (NodeId, RedisServerView),
-    loss: Option<RedisLoss>,
-) -> NextAction {
-    NextAction::propose([Command::Redis(appointment(view, after, next, loss))])
+/// How a server becomes primary, with the primary before it.
+#[derive(Clone, Copy)]
+enum Succession<'a> {
+    First,
+    /// The servers have swapped roles.
+    HandOver(&'a RedisPrimary),
+    /// The server goes on with the data that it has. It may be the last primary itself.
+    Failover(&'a RedisPrimary),
+}
+
+fn appoint(view: &View<'_>, how: Succession<'_>, next: (NodeId, RedisServerView)) -> NextAction {
+    NextAction::propose([Command::Redis(appointment(view, how, next))])
 }
 
 fn appointment(
     view: &View<'_>,
-    after: Option<PrimaryToken>,
-    (node, server): (NodeId, RedisServerView),
-    loss: Option<RedisLoss>,
+    how: Succession<'_>,
+    next: (NodeId, RedisServerView),
 ) -> RedisCommand {
-    // Start in solo mode until a replica is seen to follow.
-    let mode = RedisMode::Solo;
-    let permit = view.timing.permit();
+    let (loss, barrier) = match how {
+        Succession::First => (None, barrier::first(view)),
+        Succession::HandOver(last) => (None, barrier::for_successor(view, last, next, true)),
+        Succession::Failover(last) => (
+            loss(view, last, next),
+            barrier::for_successor(view, last, next, false),
+        ),
+    };
+
     RedisCommand::Appoint {
-        after,
-        node,
-        incarnation: server.incarnation,
-        mode,
-        permit,
+        // The state machine rejects the appointment if this is no longer the newest token.
+        after: view.state.redis.token(),
+        node: next.0,
+        incarnation: next.1.incarnation,
+        // Without a barrier, start in solo mode until a replica is seen to follow.
+        mode: RedisMode::Solo,
+        permit: view.timing.permit(),
         loss,
+        barrier,
     }
 }
 
@@ -231,7 +248,7 @@ fn appoint_first(view: &View<'_>) -> NextAction {
         return NextAction::wait(None, format!("the Redis beside {silent} to respond"));
     }
     match best(view, None) {
-        Some(best) => appoint(view, None, best, None),
+        Some(best) => appoint(view, Succession::First, best),
         None => NextAction::wait(None, "a Redis that answers"),
     }
 }
@@ -239,7 +256,8 @@ fn appoint_first(view: &View<'_>) -> NextAction {
 /// Records whether the primary has a replica. Begins a switch if the primary is lost, is stopping,
 /// is impaired, or should follow the floating IP.
 fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
-    let is_automatic = !view.spec.policy.observe_only && view.state.pause.is_none();
+    let is_automatic = is_automatic(view);
+    let propose = |command| NextAction::propose([Command::Redis(command)]);
 
     // A restarted server may have lost writes, so it is no longer the appointed primary.
     let is_appointed = |server: &RedisServerView| {
@@ -261,7 +279,8 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
             is_fit(view, node, next) || !runs_unobserved(view, primary)
         });
         if !is_automatic || !has_successor || copies::silent_host_to_await(view).is_some() {
-            return NextAction::wait(None, "the primary Redis or another server to respond");
+            let wait = || NextAction::wait(None, "the primary Redis or another server to respond");
+            return barrier::change(view, primary, None).map_or_else(wait, propose);
         }
         return begin(primary, None, lost(view, primary));
     };
@@ -271,18 +290,20 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
         return NextAction::wait(None, "the server to become primary");
     };
 
-    // A paired primary accepts writes only while a replica is in sync. So the mode must become solo
-    // when the last replica is lost.
+    if let Some(change) = barrier::change(view, primary, Some(seen)) {
+        return propose(change);
+    }
+
+    // Without a barrier, a paired primary accepts writes only while a replica is in sync. So the mode
+    // must become solo when the last replica is lost.
     let mode = match replicas {
         0 => RedisMode::Solo,
         _ if view.state.long_leases.is_empty() => RedisMode::Paired,
         _ => RedisMode::Followed,
     };
-    if mode != primary.mode {
-        return NextAction::propose([Command::Redis(RedisCommand::SetMode {
-            token: primary.token,
-            mode,
-        })]);
+    if mode != primary.mode && primary.barrier.is_none() {
+        let token = primary.token;
+        return propose(RedisCommand::SetMode { token, mode });
     }
 
     if awaits_slow_command(view, primary) {
@@ -481,6 +502,10 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
         return NextAction::wait(Some(until), "everybody to be heard");
     }
 
+    if barrier::awaits_word(view, last) {
+        return NextAction::wait(None, "the holder of the long lease to say if it went alone");
+    }
+
     // Two waits may follow: for the last primary to swap roles with the target, and for a solo
     // primary to restart. Both share one deadline, because clients' commands wait meanwhile. The
     // deadline counts from the fence, which is the last change that this leader saw. A busy primary
@@ -492,8 +517,6 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
         return action;
     }
 
-    // The state machine rejects the appointment if this is no longer the newest token.
-    let after = Some(last.token);
     if let Some(silent) = copies::silent_host_to_await(view) {
         // The silent server may have the only good copy, which only an operator may give up.
         // `switch_command` records that decision in the switch's reason.
@@ -502,7 +525,7 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
             && let Some(to) = switch.to
             && let Some(target) = server(view, to)
         {
-            return appoint(view, after, (to, target), loss(view, last, (to, target)));
+            return appoint(view, Succession::Failover(last), (to, target));
         }
         return NextAction::wait(None, format!("the Redis beside {silent} to respond"));
     }
@@ -511,14 +534,16 @@ fn appoint_successor(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch)
     // host is alive. A restarted primary is also better than an unfit successor.
     let may_return = view.contact(last.node).is_heard() && view.now < deadline;
     let is_worse = |node, next| {
-        node != last.node && (last.mode != RedisMode::Paired || !is_fit(view, node, next))
+        let was_required =
+            last.mode == RedisMode::Paired || barrier::is_candidate(view, last, (node, next));
+        node != last.node && (!was_required || !is_fit(view, node, next))
     };
     match best(view, Some(last)) {
         Some((node, next)) if may_return && is_worse(node, next) => NextAction::wait(
             Some(deadline),
             format!("the Redis beside {} to come back", view.name(last.node)),
         ),
-        Some(best) => appoint(view, after, best, loss(view, last, best)),
+        Some(best) => appoint(view, Succession::Failover(last), best),
         None => NextAction::wait(None, "a Redis that answers"),
     }
 }
@@ -534,11 +559,10 @@ fn hand_over_to_target(
 ) -> Option<NextAction> {
     let to = switch.to.filter(|to| *to != last.node)?;
     let target = server(view, to)?;
-    let appoint_target = |loss| appoint(view, Some(last.token), (to, target), loss);
 
     let is_promoted = matches!(target.part, RedisRole::Primary { .. });
     if is_promoted && has_handed_over(view, last) {
-        return Some(appoint_target(None));
+        return Some(appoint(view, Succession::HandOver(last), (to, target)));
     }
 
     // A swap of roles loses no write, so it gets some time while the last primary responds. A
@@ -554,7 +578,7 @@ fn hand_over_to_target(
         ));
     }
 
-    is_forced.then(|| appoint_target(loss(view, last, (to, target))))
+    is_forced.then(|| appoint(view, Succession::Failover(last), (to, target)))
 }
 
 /// Whether the last primary has promoted its replica, which then has all of its data. The other
@@ -579,8 +603,8 @@ fn loss(
     last: &RedisPrimary,
     (node, server): (NodeId, RedisServerView),
 ) -> Option<RedisLoss> {
-    // The same process continues, and has all its writes.
-    if (node, server.incarnation) == (last.node, last.incarnation) {
+    let is_same_process = (node, server.incarnation) == (last.node, last.incarnation);
+    if is_same_process || barrier::is_candidate(view, last, (node, server)) {
         return None;
     }
 

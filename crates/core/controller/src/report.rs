@@ -9,8 +9,9 @@ mod routes;
 pub use faults::{FaultKind, NodeFaults};
 pub use paths::{ObserverView, PathFault, PathQuality, PathView};
 pub use redis::{
-    EndpointView, REDIS_BUSY_MAX, REDIS_SILENCE_MAX, RedisAccess, RedisAccessFailure,
-    RedisCondition, RedisMemory, RedisProgress, RedisRole, RedisServerView, RedisView,
+    BarrierView, DeputyWord, EndpointView, REDIS_BUSY_MAX, REDIS_SILENCE_MAX, RedisAccess,
+    RedisAccessFailure, RedisCondition, RedisMemory, RedisProgress, RedisRole, RedisServerView,
+    RedisView,
 };
 pub use redis_faults::redis_impairments;
 pub use routes::{FailedProbes, ProbeReply, REPORT_ROUTES_MAX, RouteView, RouteViews};

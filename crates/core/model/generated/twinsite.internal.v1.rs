@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69, 73, 74, 75, 76, 77"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 70, 71, 72, 67, 68, 69, 73, 74, 75, 76, 77, 78"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -188,6 +188,9 @@ pub mod log_proposal {
         /// Since format 20. Ends the long leases of hosts that are powered off.
         #[prost(message, tag = "77")]
         AttestPowerOff(super::AttestPowerOff),
+        /// Since format 20. Replaces the replicas for which writes to the primary Redis wait.
+        #[prost(message, tag = "78")]
+        SetRedisBarrier(super::SetRedisBarrier),
     }
 }
 /// Marks the results of a spare address as outdated.
@@ -497,7 +500,7 @@ pub struct FenceRedis {
     pub token: ::core::option::Option<LogToken>,
 }
 /// Appoints the primary Redis.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppointRedis {
     /// The previous primary's token, if there was one.
     #[prost(message, optional, tag = "1")]
@@ -517,6 +520,9 @@ pub struct AppointRedis {
     /// Validity of a permit for this primary, in nanoseconds.
     #[prost(uint64, tag = "6")]
     pub permit_ns: u64,
+    /// Since format 20. Absent with asynchronous replication.
+    #[prost(message, optional, tag = "7")]
+    pub barrier: ::core::option::Option<LogRedisBarrier>,
 }
 /// Sets whether writes wait for a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -527,6 +533,67 @@ pub struct SetRedisMode {
     /// The mode.
     #[prost(enumeration = "LogRedisMode", tag = "2")]
     pub mode: i32,
+}
+/// Replaces the replicas for which writes to the primary Redis wait.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetRedisBarrier {
+    /// The primary's token. Required.
+    #[prost(message, optional, tag = "1")]
+    pub token: ::core::option::Option<LogToken>,
+    /// The version of the present barrier, if there is one.
+    #[prost(uint64, optional, tag = "2")]
+    pub after: ::core::option::Option<u64>,
+    /// Absent with asynchronous replication.
+    #[prost(message, optional, tag = "3")]
+    pub barrier: ::core::option::Option<LogRedisBarrier>,
+}
+/// The replicas for which the writes at one primary Redis wait.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LogRedisBarrier {
+    /// It grows with each change.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The version since which there has always been a replica.
+    #[prost(uint64, tag = "2")]
+    pub period: u64,
+    /// Sorted by node.
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<LogBarrierReplica>,
+    /// Sorted by node.
+    #[prost(message, repeated, tag = "4")]
+    pub deputies: ::prost::alloc::vec::Vec<LogBarrierDeputy>,
+    /// Number of replicas in a row that were removed before they became candidates.
+    #[prost(uint32, tag = "5")]
+    pub failed_joins: u32,
+    /// Time before which no replica joins.
+    #[prost(uint64, tag = "6")]
+    pub joins_from_ms: u64,
+    /// Whether the primary has every write of the previous one, also the unacknowledged ones.
+    #[prost(bool, tag = "7")]
+    pub has_all_writes: bool,
+}
+/// A replica for which writes wait.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogBarrierReplica {
+    /// The node on whose host the server runs.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// The incarnation of the server's process.
+    #[prost(uint64, tag = "2")]
+    pub life: u64,
+    /// How far it is from taking over by itself.
+    #[prost(enumeration = "LogReplicaStage", tag = "3")]
+    pub stage: i32,
+}
+/// A node that may stop waiting for the replicas without a quorum.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogBarrierDeputy {
+    /// The node.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// The ID of the long lease under which it may do so.
+    #[prost(uint64, tag = "2")]
+    pub lease: u64,
 }
 /// The writes that a new primary may lack.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1096,6 +1163,9 @@ pub struct Snapshot {
     /// Since format 20. The long leases, in the order of their floating IPs' names.
     #[prost(message, repeated, tag = "46")]
     pub long_leases: ::prost::alloc::vec::Vec<SnapshotLongLease>,
+    /// Since format 20. The addresses of upstreams that have lost the node that encrypted their traffic. Sorted.
+    #[prost(string, repeated, tag = "47")]
+    pub stranded: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The right of an owner to serve without a quorum.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1229,7 +1299,7 @@ pub struct SnapshotRedis {
     pub moves: ::prost::alloc::vec::Vec<SnapshotRedisMove>,
 }
 /// A Redis server that was appointed primary.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRedisPrimary {
     /// The node on whose host the server runs.
     #[prost(uint64, tag = "1")]
@@ -1249,6 +1319,9 @@ pub struct SnapshotRedisPrimary {
     /// Validity of a permit for this primary, in nanoseconds.
     #[prost(uint64, tag = "6")]
     pub permit_ns: u64,
+    /// Since format 20. Absent with asynchronous replication.
+    #[prost(message, optional, tag = "7")]
+    pub barrier: ::core::option::Option<LogRedisBarrier>,
 }
 /// A switch of the primary that is in progress.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1769,6 +1842,39 @@ impl LogTrialOutcome {
             "LOG_TRIAL_OUTCOME_UNDONE" => Some(Self::Undone),
             "LOG_TRIAL_OUTCOME_FAILED" => Some(Self::Failed),
             "LOG_TRIAL_OUTCOME_SUPERSEDED" => Some(Self::Superseded),
+            _ => None,
+        }
+    }
+}
+/// A replica's steps towards a candidate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LogReplicaStage {
+    /// The holder of a long lease may not know of it yet.
+    Unspecified = 0,
+    /// It may lack earlier writes.
+    CatchingUp = 1,
+    /// It has every acknowledged write.
+    Candidate = 2,
+}
+impl LogReplicaStage {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "LOG_REPLICA_STAGE_UNSPECIFIED",
+            Self::CatchingUp => "LOG_REPLICA_STAGE_CATCHING_UP",
+            Self::Candidate => "LOG_REPLICA_STAGE_CANDIDATE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOG_REPLICA_STAGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "LOG_REPLICA_STAGE_CATCHING_UP" => Some(Self::CatchingUp),
+            "LOG_REPLICA_STAGE_CANDIDATE" => Some(Self::Candidate),
             _ => None,
         }
     }

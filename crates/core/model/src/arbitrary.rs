@@ -696,6 +696,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             retired_nodes,
             former_public_addresses: Vec::new(),
             long_leases: std::collections::BTreeMap::new(),
+            stranded: std::collections::BTreeSet::new(),
             unstarted: std::collections::BTreeSet::new(),
             application_site: None,
             application_moves: [].into(),

@@ -427,7 +427,13 @@ impl Command {
             Self::RaiseFormat { format } => *format,
             Self::MoveApplication { .. }
             | Self::ChangeLongLease { .. }
-            | Self::AttestPowerOff { .. } => Format::NEWEST,
+            | Self::AttestPowerOff { .. }
+            | Self::Redis(
+                RedisCommand::SetBarrier { .. }
+                | RedisCommand::Appoint {
+                    barrier: Some(_), ..
+                },
+            ) => Format::NEWEST,
             Self::ApplySpec { spec } | Self::TrySpec { spec, .. } if spec.needs_newest_format() => {
                 Format::NEWEST
             }

@@ -196,6 +196,12 @@ pub enum DisabledRule {
     LastRenewalNotWaitedFor,
     /// Long lease: the primary Redis is fenced while a silent owner may still issue permits.
     RedisIgnoresLongLease,
+    /// Synchronous replication: a replica that writes no longer wait for takes over, if it is close.
+    RemovedReplicaTakesOver,
+    /// Synchronous replication: a replica is a candidate before it has the earlier writes.
+    CandidateWithoutCatchingUp,
+    /// Synchronous replication: a candidate takes over although a deputy has gone alone.
+    DeputyNotAsked,
     /// Long lease: a forced recovery assumes that no lost node has one.
     RecoveryIgnoresLongLease,
     /// Long lease: a leader does not record how long it has waited.
@@ -204,7 +210,7 @@ pub enum DisabledRule {
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 94] = [
+    pub const ALL: [Self; 97] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -299,6 +305,9 @@ impl DisabledRule {
         Self::RedisIgnoresLongLease,
         Self::RecoveryIgnoresLongLease,
         Self::ElectionRestartsLongLease,
+        Self::RemovedReplicaTakesOver,
+        Self::CandidateWithoutCatchingUp,
+        Self::DeputyNotAsked,
     ];
 
     /// Number of lease rules at the start of [`Self::ALL`]. The tests of the controller cover them.

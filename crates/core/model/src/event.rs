@@ -334,7 +334,7 @@ pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<
         } => "Redis accepts writes without a replica".to_owned(),
         Event::RedisModeSet {
             mode: RedisMode::Followed,
-        } => "Redis has a replica, and accepts writes without it during the long lease".to_owned(),
+        } => "Redis has a replica, and may go on without it during the long lease".to_owned(),
         _ => return None,
     })
 }

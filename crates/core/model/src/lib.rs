@@ -42,8 +42,9 @@ pub use operation::{
 };
 pub use principal::{Principal, Role};
 pub use redis::{
-    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState,
-    RedisSwitch, RedisSwitchKind,
+    BarrierReplica, BarrierStall, BarrierTerms, RedisBarrier, RedisCommand, RedisIncarnation,
+    RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch, RedisSwitchKind,
+    ReplicaStage,
 };
 pub use request::move_request::{MoveKind, MoveRequest, MoveTarget};
 pub use request::{CallDigest, Precondition, RequestId, StateObject};

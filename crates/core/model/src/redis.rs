@@ -5,7 +5,11 @@
 //! within a known time, and the next primary can be appointed. The switch needs no
 //! acknowledgements, so a partitioned node cannot block it.
 
-use crate::ids::{Epoch, NodeId, PrimaryToken};
+mod barrier;
+
+pub use barrier::{BarrierReplica, BarrierStall, BarrierTerms, RedisBarrier, ReplicaStage};
+
+use crate::ids::{Epoch, NodeId, PrimaryToken, Revision};
 use crate::time::WallTime;
 use std::collections::VecDeque;
 use std::fmt;
@@ -18,7 +22,7 @@ pub const REDIS_MOVES_MAX: usize = 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RedisIncarnation(pub u64);
 
-/// Whether a write waits for a replica.
+/// Whether a write needs a replica. With a [`RedisBarrier`], the mode follows from that barrier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RedisMode {
     /// The primary accepts writes only while a replica is closely in sync.
@@ -85,6 +89,8 @@ pub struct RedisPrimary {
     /// Validity of a permit, counted from before the quorum request. It is stored here because a
     /// switch must wait it out.
     pub permit: Duration,
+    /// `None` with asynchronous replication.
+    pub barrier: Option<RedisBarrier>,
 }
 
 /// The kind of a switch of the primary.
@@ -134,8 +140,7 @@ pub struct RedisMove {
     pub loss: Option<RedisLoss>,
 }
 
-/// The writes that a new primary may lack, because Redis acknowledges a write before a replica has
-/// it.
+/// The acknowledged writes that a new primary may lack, because they did not wait for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisLoss {
     /// Length of the old primary's final interval, whose writes may be lost. `None` if unknown: any
@@ -191,6 +196,15 @@ pub enum RedisCommand {
         permit: Duration,
         /// The possible data loss.
         loss: Option<RedisLoss>,
+        barrier: Option<RedisBarrier>,
+    },
+    /// Replaces the barrier of synchronous replication.
+    SetBarrier {
+        /// The primary's token.
+        token: PrimaryToken,
+        /// The present barrier's version. The command is rejected if that has changed.
+        after: Option<Revision>,
+        barrier: Option<RedisBarrier>,
     },
     /// Sets whether writes wait for a replica.
     SetMode {

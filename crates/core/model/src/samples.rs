@@ -10,9 +10,10 @@ pub(crate) mod kinds;
 pub(crate) mod long_leases;
 mod move_results;
 mod one_site;
+pub(crate) mod redis_barrier;
 mod requests;
 mod states;
-mod transit;
+pub(crate) mod transit;
 mod web;
 
 pub(crate) use acme::*;
@@ -279,6 +280,7 @@ pub(crate) fn spec_with_redis() -> ClusterSpec {
         address: SocketAddr::new(spec.nodes[node].peer.ip(), 6_380),
     };
     spec.redis.servers = vec![server(0), server(2)];
+    spec.redis.timeout = HumanDuration(Duration::from_secs(5));
     spec
 }
 
@@ -686,6 +688,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                     last: Some(Duration::from_millis(140)),
                     bytes: 1_200,
                 }),
+                barrier: None,
             }),
         ),
         (
@@ -741,6 +744,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         .chain(kinds::commands())
         .chain(long_leases::commands())
         .chain(transit::commands())
+        .chain(redis_barrier::commands())
         .map(proposal)
         .chain([("resume-if-unchanged", conditional_proposal())])
         .collect()

@@ -110,6 +110,8 @@ pub struct State {
     pub longest_lease: LeaseBound,
     /// The addresses whose owners may serve without a quorum.
     pub long_leases: BTreeMap<FloatingIpName, LongLease>,
+    /// The addresses of upstreams that have lost the node that encrypted their traffic. They get none.
+    pub stranded: BTreeSet<String>,
     /// Each node's current incarnation.
     pub nodes: BTreeMap<NodeId, NodeIncarnation>,
     /// Ids of removed nodes, which must never be reused.
@@ -356,6 +358,7 @@ impl Default for State {
             spec_settled: Revision(0),
             longest_lease: LeaseBound::default(),
             long_leases: BTreeMap::new(),
+            stranded: BTreeSet::new(),
             nodes: BTreeMap::new(),
             retired_nodes: BTreeSet::new(),
             retired_names: BTreeMap::new(),

@@ -38,7 +38,7 @@ pub fn is_supported(format: Format) -> bool {
 /// The nodes through which a target is reached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transit {
-    /// Any one of them will do.
+    /// Any one of them will do. A [stranded] target has none.
     pub nodes: Vec<NodeId>,
     /// Whether the target runs on the host of the only node. Otherwise it is at the nodes' site.
     pub is_same_host: bool,
@@ -47,7 +47,7 @@ pub struct Transit {
 /// How one node reaches each target, and which targets it reaches for the others.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransitPlan {
-    /// The `peer` addresses of the nodes. Nobody else may open a transit connection.
+    /// The `peer` addresses of the nodes. Only these nodes may open a transit connection.
     pub peers: BTreeMap<NodeId, SocketAddr>,
     /// The known targets by their `host:port`. `None` stands for a direct connection.
     targets: BTreeMap<String, Option<Transit>>,
@@ -103,6 +103,18 @@ impl TransitPlan {
     pub fn with_direct_connections(mut self) -> Self {
         self.targets.values_mut().for_each(|it| *it = None);
         self.redis_aliases.clear();
+        self
+    }
+
+    /// Returns the plan without any way to the [stranded] targets.
+    #[must_use]
+    pub fn with_stranded(mut self, stranded: &BTreeSet<String>) -> Self {
+        let no_way = Transit {
+            nodes: Vec::new(),
+            is_same_host: false,
+        };
+        let targets = stranded.iter().map(|it| (it.clone(), Some(no_way.clone())));
+        self.targets.extend(targets);
         self
     }
 
@@ -185,6 +197,29 @@ pub fn is_exposed(spec: &ClusterSpec, upstream: &UpstreamSpec) -> bool {
     ip_of(upstream).is_some_and(is_public)
         && is_unprotected(spec, upstream)
         && !serving.any(|node| spec.is_on_host(upstream, node))
+}
+
+/// Returns the *stranded* targets after a change of the specification: those that a node has carried,
+/// and that could now be reached only in clear text. `earlier` were stranded before the change.
+pub fn stranded(
+    former: &ClusterSpec,
+    earlier: &BTreeSet<String>,
+    next: &ClusterSpec,
+) -> BTreeSet<String> {
+    let upstreams = next.upstreams.iter();
+    let exposed = upstreams.filter(|it| !it.clear_text && is_exposed(next, it));
+    let mut addresses: BTreeSet<_> = exposed
+        .flat_map(|it| ports(next, it))
+        .map(|it| it.0)
+        .collect();
+    if addresses.is_empty() {
+        return addresses;
+    }
+
+    let ways = upstream_targets(former);
+    let was_carried = |address: &String| ways.get(address).is_some_and(Option::is_some);
+    addresses.retain(|address| earlier.contains(address) || was_carried(address));
+    addresses
 }
 
 /// Returns the addresses of an upstream's service and of its health port, with their protocols.
@@ -312,6 +347,29 @@ mod tests {
         let plan = TransitPlan::of(spec, GRA_1);
         let transit = plan.transit_to(&spec.upstreams[0].address);
         transit.map(|it| it.nodes.clone()).unwrap_or_default()
+    }
+
+    #[test]
+    fn the_removal_of_a_node_leads_to_no_clear_text() {
+        let carried = spec_with("198.51.100.3:80", true);
+        let mut removed = carried.clone();
+        removed.nodes.retain(|node| node.id != NodeId(3));
+        let mut accepted = removed.clone();
+        accepted.upstreams[0].clear_text = true;
+
+        let none = BTreeSet::new();
+        let after_removal = stranded(&carried, &none, &removed);
+        let plan = TransitPlan::of(&removed, GRA_1).with_stranded(&after_removal);
+        assert_eq!(plan.transit_to("198.51.100.3:80").unwrap().nodes, []);
+
+        assert_eq!(stranded(&removed, &after_removal, &removed), after_removal);
+        assert_eq!(stranded(&removed, &after_removal, &carried), none);
+        assert_eq!(stranded(&removed, &after_removal, &accepted), none);
+        assert_eq!(
+            stranded(&removed, &none, &removed),
+            none,
+            "it was always direct"
+        );
     }
 
     #[test]

@@ -239,6 +239,28 @@ pub struct ReportedRedis {
     /// Results of the probes from this host to each server.
     #[prost(message, repeated, tag = "8")]
     pub access: ::prost::alloc::vec::Vec<ReportedRedisAccess>,
+    /// Whether the host has no endpoint, or one that can hold back replies.
+    #[prost(bool, tag = "9")]
+    pub supports_barrier: bool,
+    /// Absent if the node's state has no barrier.
+    #[prost(message, optional, tag = "10")]
+    pub barrier: ::core::option::Option<ReportedBarrier>,
+}
+/// A node's observations of one version of the barrier of synchronous replication.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedBarrier {
+    /// The version in the node's state.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The nodes whose replicas keep the writes of this host's endpoint waiting.
+    #[prost(uint64, repeated, tag = "2")]
+    pub stalled: ::prost::alloc::vec::Vec<u64>,
+    /// Whether this host's replica has every acknowledged write.
+    #[prost(bool, tag = "3")]
+    pub has_caught_up: bool,
+    /// Whether this deputy has stopped waiting for the replicas. Absent while it still could.
+    #[prost(bool, optional, tag = "4")]
+    pub went_alone: ::core::option::Option<bool>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedRedisAccess {
@@ -698,6 +720,22 @@ pub struct GetRedisPermitResponse {
     /// Validity, from the send time of the request.
     #[prost(uint64, tag = "3")]
     pub duration_nanos: u64,
+    /// Absent with asynchronous replication.
+    #[prost(message, optional, tag = "4")]
+    pub barrier: ::core::option::Option<PermitBarrier>,
+}
+/// The replicas that must have a write before an endpoint acknowledges it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PermitBarrier {
+    /// The version in the agreed state.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// Addresses of the replicas.
+    #[prost(string, repeated, tag = "2")]
+    pub replicas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the primary has every write of the previous one, also the unacknowledged ones.
+    #[prost(bool, tag = "3")]
+    pub has_all_writes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CallRollRequest {

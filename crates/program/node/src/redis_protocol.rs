@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use twinsite_cluster_tasks::RedisRouteUpdate;
-use twinsite_model::{BootTime, PrimaryToken};
+use twinsite_model::{BarrierStall, BarrierTerms, BootTime, PrimaryToken};
 use twinsite_redis_endpoint::RedisEndpointStats;
 
 /// Interval at which the endpoint reports its counters.
@@ -31,12 +31,15 @@ pub enum RedisRouteMessage {
         server: SocketAddr,
         token: WireToken,
         until_ns: u64,
+        /// An endpoint that rejects this field has not sent `stall`, so the cluster has no barrier.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        barrier: Option<BarrierTerms>,
     },
 }
 
 /// A message from the endpoint to the node. Both sides ignore unknown fields, so that versions can
 /// differ.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RedisEndpointMessage {
     /// Confirms that the endpoint has permanently stopped using primaries up to this token.
@@ -45,6 +48,9 @@ pub(crate) struct RedisEndpointMessage {
     pub counts: Option<RedisEndpointStats>,
     /// Whether the endpoint's new connections follow the plan of transit. It comes with the counters.
     pub uses_transit: bool,
+    /// The replicas that keep writes waiting. It comes with the counters, unless the endpoint cannot
+    /// hold back replies.
+    pub stall: Option<BarrierStall>,
 }
 
 /// A token: generation and epoch.
@@ -73,10 +79,12 @@ impl From<&RedisRouteUpdate> for RedisRouteMessage {
                 server,
                 token,
                 until,
+                barrier,
             } => Self::Use {
                 server: *server,
                 token: (*token).into(),
                 until_ns: u64::try_from(until.0.as_nanos()).unwrap_or(u64::MAX),
+                barrier: barrier.clone(),
             },
         }
     }
@@ -92,10 +100,12 @@ impl From<RedisRouteMessage> for RedisRouteUpdate {
                 server,
                 token,
                 until_ns,
+                barrier,
             } => Self::Use {
                 server,
                 token: token.into(),
                 until: BootTime(Duration::from_nanos(until_ns)),
+                barrier,
             },
         }
     }

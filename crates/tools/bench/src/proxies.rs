@@ -583,6 +583,7 @@ announced_ip = "192.0.2.10"
 
 [[site]]
 name = "sbg"
+announced_ip = "192.0.2.20"
 
 [[node]]
 id = 1

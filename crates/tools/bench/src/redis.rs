@@ -6,6 +6,8 @@
 //! for each process (the kernel's `SCHED_DEADLINE`). The second models a slower host with one
 //! processor per process.
 
+mod far;
+
 use crate::accounting::{cpu_time, ended_children};
 use crate::deadline;
 use crate::error::BenchError;
@@ -65,6 +67,9 @@ pub(crate) struct Comparison {
     /// Only load the endpoint, with normal scheduling and without a comparison
     #[arg(long, conflicts_with = "keep")]
     endpoint_only: bool,
+    /// Only measure the endpoint with a distant replica
+    #[arg(long, conflicts_with_all = ["keep", "json", "endpoint_only"])]
+    far_only: bool,
     /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
@@ -269,7 +274,7 @@ impl RedisSetup {
             &comparison.twinsite,
             folder.path(),
             endpoint,
-            direct,
+            &format!("[redis]\nurl = \"redis://{direct}\""),
             shares,
         )?;
         let endpoint = start(twinsite, endpoint)?;
@@ -297,6 +302,11 @@ impl RedisSetup {
 
 /// Measures all access paths and prints the results.
 pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
+    if comparison.far_only {
+        anstream::println!("{}", far::table(comparison)?);
+        return Ok(());
+    }
+
     let free = RedisSetup::start(comparison, false)?;
     let with_shares = (!comparison.endpoint_only)
         .then(|| RedisSetup::start(comparison, true))
@@ -347,7 +357,8 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
         return Ok(());
     }
 
-    let tables = tables(&measured);
+    drop((free, with_shares));
+    let tables = tables(&measured) + &far::table(comparison)?;
     if let Some(machine) = &comparison.machine {
         let rounds = comparison.rounds;
         let command = typed_command();
@@ -395,16 +406,16 @@ fn behind_haproxy(
     Ok(command)
 }
 
-/// Builds the endpoint's command, with the example cluster and this server as an external Redis.
+/// Builds the endpoint's command, with the example cluster and these tables about Redis.
 fn behind_endpoint(
     twinsite: &Path,
     folder: &Path,
     listen: SocketAddr,
-    server: SocketAddr,
+    redis: &str,
     shares: bool,
 ) -> Result<Command, BenchError> {
     let cluster = include_str!("../../../../deploy/example/cluster.toml");
-    let cluster = format!("{cluster}\n[redis]\nurl = \"redis://{server}\"\n");
+    let cluster = format!("{cluster}\n{redis}\n");
     let node = format!(
         "node = \"gra-1\"\n\
          cluster_file = \"cluster.toml\"\n\

@@ -48,6 +48,9 @@ pub enum Rule {
     /// Only an operator makes an empty or stale Redis server primary while another server has the
     /// data.
     GoodCopyStays,
+    /// With synchronous replication, only an operator gives up an acknowledged write that a running
+    /// Redis server has.
+    WritesSurvive,
     /// While one majority of the voters is sound, and one of them can serve, external clients are
     /// served at the address in time.
     Served,

@@ -62,6 +62,7 @@ struct CommandBatch {
     received_at: Instant,
     bytes: usize,
     commands: usize,
+    may_write: bool,
 }
 
 struct Client {
@@ -180,6 +181,7 @@ impl Client {
             received_at: self.last_received_at,
             bytes: 0,
             commands: 0,
+            may_write: false,
         };
 
         while !self.ended && self.held.is_none() {
@@ -242,7 +244,9 @@ impl Client {
         // bypasses the dispatcher, which must see each command of a transaction or of subscriber
         // mode.
         let class = classify(CommandArguments::of(&rest[..length]));
-        if class == CommandClass::Repeatable && self.dispatcher.forwards_directly() {
+        let is_repeatable = matches!(class, CommandClass::Read | CommandClass::Repeatable);
+        if is_repeatable && self.dispatcher.forwards_directly() {
+            batch.may_write |= class != CommandClass::Read;
             batch.bytes += length;
             batch.commands += 1;
 
@@ -268,13 +272,9 @@ impl Client {
                 .split_to(std::mem::take(&mut batch.bytes))
                 .freeze();
             self.dispatcher.dedicate_for_library();
-            self.dispatcher.server.submit(Request::new(
-                message,
-                commands,
-                false,
-                batch.received_at,
-                &self.outbox,
-            ));
+            let mut request = Request::read(message, commands, batch.received_at, &self.outbox);
+            request.may_write = std::mem::take(&mut batch.may_write);
+            self.dispatcher.server.submit(request);
         }
     }
 

@@ -15,7 +15,9 @@ pub(crate) enum CommandClass {
     Local(LocalCommand),
     /// The class depends on a fact that the server must tell.
     Undecided(Query),
-    /// Idempotent: forwarded, and sent again if no reply arrived.
+    /// Changes no data: forwarded, and sent again if no reply arrived.
+    Read,
+    /// An idempotent write: forwarded, and sent again if no reply arrived.
     Repeatable,
     /// Not known to be idempotent: forwarded at most once.
     Once,
@@ -96,7 +98,7 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"SCAN" => CommandClass::Scan { cursor_at: 1 },
         b"HSCAN" | b"SSCAN" | b"ZSCAN" => CommandClass::Scan { cursor_at: 2 },
         b"PUBSUB" => CommandClass::CountsSubscribers,
-        name if is_read(name) => CommandClass::Repeatable,
+        name if is_read(name) => CommandClass::Read,
         // A condition such as `NX` makes a repetition reply or act differently.
         b"SET" => classify_set(arguments),
         // Any argument after the key and the time is such a condition.
@@ -116,7 +118,7 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"SCRIPT" if is_next(&arguments, "LOAD") => {
             CommandClass::DefinesScript { at: 2, once: false }
         }
-        b"SCRIPT" if is_next(&arguments, "EXISTS") => CommandClass::Repeatable,
+        b"SCRIPT" if is_next(&arguments, "EXISTS") => CommandClass::Read,
         // Redis replicates functions, unlike scripts, so the endpoint keeps no copy. The other
         // subcommands of `FUNCTION` and `SCRIPT` are rejected below.
         b"FUNCTION" if is_next(&arguments, "LOAD") || is_next(&arguments, "LIST") => {
@@ -125,7 +127,7 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"PUBLISH" | b"SPUBLISH" => CommandClass::Publish,
         b"AUTH" => CommandClass::Local(LocalCommand::Auth),
         b"CLIENT" => CommandClass::Local(LocalCommand::Client),
-        b"COMMAND" => CommandClass::Repeatable,
+        b"COMMAND" => CommandClass::Read,
         b"ECHO" => CommandClass::Local(LocalCommand::Echo),
         b"HELLO" => CommandClass::Local(LocalCommand::Hello),
         b"PING" => CommandClass::Local(LocalCommand::Ping),
@@ -150,7 +152,7 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
             })
         }
         b"BLMPOP" | b"BZMPOP" => CommandClass::Blocking(BlockingSyntax::Pop { timeout_at: 1 }),
-        b"XREAD" => stream_read(arguments).map_or(CommandClass::Repeatable, CommandClass::Blocking),
+        b"XREAD" => stream_read(arguments).map_or(CommandClass::Read, CommandClass::Blocking),
         b"XREADGROUP" => stream_read(arguments).map_or(CommandClass::Once, CommandClass::Blocking),
         b"HIMPORT" => CommandClass::Unshared,
         b"FLUSHDB" => CommandClass::Undecided(Query::RoomStore),
@@ -177,7 +179,7 @@ pub(crate) fn only_reads(mut command: CommandArguments<'_>) -> bool {
     is_read(&name)
         || matches!(
             &*name,
-            b"COMMAND" | b"MULTI" | b"UNWATCH" | b"WATCH" | b"XREAD"
+            b"COMMAND" | b"EVAL_RO" | b"EVALSHA_RO" | b"MULTI" | b"UNWATCH" | b"WATCH" | b"XREAD"
         )
 }
 
@@ -264,14 +266,15 @@ mod tests {
     #[test]
     fn the_meeting_services_commands_are_repeatable() {
         for line in [
-            "GET sess:a",
             "SET sess:a {} EX 3600",
             "set sess:a {} ex 3600",
             "EXPIRE sess:a 3600",
             "DEL sess:a",
-            "MGET sess:a sess:b",
         ] {
             assert_eq!(of(line), CommandClass::Repeatable, "{line}");
+        }
+        for line in ["GET sess:a", "MGET sess:a sess:b"] {
+            assert_eq!(of(line), CommandClass::Read, "{line}");
         }
     }
 
@@ -301,7 +304,7 @@ mod tests {
             of("XREADGROUP GROUP block 1 STREAMS a >"),
             CommandClass::Once
         );
-        assert_eq!(of("XREAD STREAMS block 0"), CommandClass::Repeatable);
+        assert_eq!(of("XREAD STREAMS block 0"), CommandClass::Read);
     }
 
     #[test]

@@ -181,7 +181,7 @@ impl Dispatcher {
     pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, received_at: Instant) {
         use CommandClass::{
             Blocking, CallsScript, CountsSubscribers, DefinesScript, Local, Nothing, Once, Publish,
-            Refused, Repeatable, Scan, Subscribe, Undecided, Unshared, Unsubscribe,
+            Read, Refused, Repeatable, Scan, Subscribe, Undecided, Unshared, Unsubscribe,
         };
 
         let name = || printable_name(CommandArguments::of(&message).next().unwrap_or_default());
@@ -213,7 +213,7 @@ impl Dispatcher {
                 self.take_local(command, &message);
             }
             (
-                Repeatable | Once | Publish | Local(LocalCommand::Ping | LocalCommand::Echo),
+                Read | Repeatable | Once | Publish | Local(LocalCommand::Ping | LocalCommand::Echo),
                 Some(transaction),
             ) => {
                 let reply = transaction.queue(&message);
@@ -267,13 +267,17 @@ impl Dispatcher {
                 let request = Request::count_subscribers(message, received_at, &self.outbox);
                 self.server.submit(request);
             }
-            (Repeatable | Once, None) => self.server.submit(Request::new(
-                message,
-                1,
-                class == Once,
-                received_at,
-                &self.outbox,
-            )),
+            (Read, None) => {
+                self.server
+                    .submit(Request::read(message, 1, received_at, &self.outbox));
+            }
+            (Repeatable, None) => {
+                self.server
+                    .submit(Request::new(message, 1, false, received_at, &self.outbox));
+            }
+            (Once, None) => self
+                .server
+                .submit(Request::once(message, received_at, &self.outbox)),
         }
     }
 

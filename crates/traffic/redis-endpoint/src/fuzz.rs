@@ -57,7 +57,7 @@ pub fn check_replies(bytes: &[u8], step: usize) {
     assert_eq!(&whole.0, &ends(Scanner::of_answers(), bytes, step).0);
     for (begin, end) in [0].iter().chain(&whole.0).zip(&whole.0) {
         let reply = &bytes[*begin..*end];
-        crate::subscriber::parse(reply);
+        crate::link::parse(reply);
         ClientIdentity::parse(reply);
         last_id(reply);
         ServerTag::default().tag_reply(reply);

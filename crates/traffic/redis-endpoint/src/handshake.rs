@@ -45,8 +45,7 @@ pub(crate) struct Greeting {
     pub(crate) identity: Option<ClientIdentity>,
     /// Whether the server has confirmed that the former connection is closed.
     pub(crate) has_killed: bool,
-    /// `None` if an ACL forbids `INFO`.
-    pub(crate) process: Option<ServerTag>,
+    pub(crate) process: ServerTag,
 }
 
 /// Authenticates, sets the connection up, and checks that the server responds.
@@ -111,7 +110,11 @@ pub(crate) async fn handshake(
     // Replies come in the order of the commands. The meaning of an error depends on its command.
     let mut input = BytesMut::new();
     let mut scanner = Scanner::of_answers();
-    let mut greeting = Greeting::default();
+    let mut greeting = Greeting {
+        // Without the permission for `INFO`, only the address tells servers apart.
+        process: ServerTag::of(server.to_string().as_bytes()),
+        ..Greeting::default()
+    };
     for words in &commands {
         let end = loop {
             if let Some(end) = scanner
@@ -131,7 +134,9 @@ pub(crate) async fn handshake(
         match words[..] {
             [b"CLIENT", b"INFO"] => greeting.identity = ClientIdentity::parse(&reply),
             [b"CLIENT", b"KILL", ..] => greeting.has_killed = reply.starts_with(b":"),
-            [b"INFO", _] => greeting.process = run_id(&reply).map(ServerTag::of),
+            [b"INFO", _] => {
+                greeting.process = run_id(&reply).map_or(greeting.process, ServerTag::of);
+            }
             _ => {}
         }
     }

@@ -1,5 +1,6 @@
 #![doc = include_str!("../OVERVIEW.md")]
 
+mod barrier;
 mod blocking;
 mod client;
 mod commands;
@@ -10,6 +11,7 @@ mod frame;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod handshake;
+mod link;
 mod listener;
 mod options;
 mod outbox;
@@ -29,11 +31,13 @@ mod watch;
 pub use counts::RedisEndpointStats;
 pub use listener::RedisEndpointListener;
 pub use options::RedisEndpointOptions;
-pub use route::{Permit, Route};
+pub use route::{BarrierRoute, Permit, Route};
 
+use barrier::Barrier;
 use frame::Protocol;
 use futures_util::future::LocalBoxFuture;
 use queries::ServerClassifier;
+use server_connection::SharedState;
 use server_connections::ServerConnections;
 use stale_cache::StaleCache;
 use std::cell::{Cell, RefCell};
@@ -42,7 +46,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
-use twinsite_model::ClusterName;
+use twinsite_model::{BarrierStall, ClusterName};
 use twinsite_rooms::room_store_key;
 
 /// Maximum concurrent clients. Further ones get an error and are closed, as in Redis.
@@ -65,22 +69,32 @@ impl RedisEndpoint {
         route: Receiver<Route>,
         options: RedisEndpointOptions,
     ) -> Self {
-        let servers = ServerConnections {
+        let counters = Rc::default();
+        let barrier = Barrier::new(route.clone(), options.clock, Rc::clone(&counters));
+        let servers = Rc::new(ServerConnections {
             options: Cell::new(options),
             route,
             shared: RefCell::default(),
             all: RefCell::default(),
             caches: RefCell::default(),
-            counters: Rc::default(),
+            counters,
             scripts: Rc::default(),
-            state: Rc::default(),
+            state: Rc::new(SharedState::new(barrier)),
             replication_check: subscriber::ReplicationCheck::default(),
             classifier: ServerClassifier::new(room_store_key(cluster)),
             clients: Cell::new(0),
             next_id: Cell::new(1),
-        };
+        });
         servers.of(0, Protocol::Resp2);
-        Self(Rc::new(servers))
+
+        let shared = Rc::clone(&servers);
+        tokio::task::spawn_local(async move { shared.state.barrier.run(&shared.options).await });
+        Self(servers)
+    }
+
+    /// Follows the replicas that keep writes waiting.
+    pub fn stalls(&self) -> Receiver<BarrierStall> {
+        self.0.state.barrier.stall.subscribe()
     }
 
     /// Changes [`RedisEndpointOptions::timeout`] and [`RedisEndpointOptions::serve_stale`]. No
@@ -124,7 +138,8 @@ impl RedisEndpoint {
     /// Completes when the revoked server owes no reply, or when the route names a server again.
     ///
     /// Blocked commands do not count. The server ends them when it becomes a replica, and they
-    /// simply go on if it stays the primary.
+    /// simply go on if it stays the primary. Held replies do not count either, because a hand-over
+    /// carries their writes along.
     pub async fn drained(&self) {
         let is_revoked = || matches!(*self.0.route.borrow(), Route::Nowhere { .. });
         let is_drained = || {

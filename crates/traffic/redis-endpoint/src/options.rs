@@ -25,7 +25,7 @@ impl RedisEndpointOptions {
     /// Returns the default settings.
     pub fn new(clock: fn() -> BootTime) -> Self {
         Self {
-            timeout: Duration::from_secs(5),
+            timeout: Duration::from_secs(10),
             response_timeout: Duration::from_secs(1),
             waiting_bytes_max: 64 * 1024 * 1024,
             serve_stale: None,

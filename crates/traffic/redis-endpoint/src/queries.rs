@@ -81,6 +81,8 @@ impl ServerClassifier {
             CommandClass::Blocking(BlockingSyntax::Unknown)
         } else if is_undescribed || has(b"+@connection") {
             CommandClass::Unshared
+        } else if has(b"+readonly") && !has(b"+write") && !has(b"+may_replicate") {
+            CommandClass::Read
         } else {
             CommandClass::Once
         };

@@ -31,6 +31,8 @@ pub(crate) struct Request {
     answered: usize,
     /// Whether the command must not be sent twice, because it is not known to be idempotent.
     pub(crate) once: bool,
+    /// Whether one of the commands may change data. A published message does not.
+    pub(crate) may_write: bool,
     /// Whether the request was sent on a connection that ended without its reply.
     pub(crate) may_have_run: bool,
     kind: RequestKind,
@@ -89,6 +91,7 @@ impl Request {
             commands,
             answered: 0,
             once,
+            may_write: true,
             may_have_run: false,
             kind: RequestKind::Plain,
             received_at,
@@ -96,9 +99,31 @@ impl Request {
         }
     }
 
+    /// Creates a request whose commands only read.
+    pub(crate) fn read(
+        message: Bytes,
+        commands: usize,
+        received_at: Instant,
+        outbox: &Rc<Outbox>,
+    ) -> Self {
+        Self {
+            may_write: false,
+            ..Self::new(message, commands, false, received_at, outbox)
+        }
+    }
+
+    /// Creates a request for one command that must not be sent twice.
+    pub(crate) fn once(message: Bytes, received_at: Instant, outbox: &Rc<Outbox>) -> Self {
+        Self {
+            may_write: !only_reads(CommandArguments::of(&message)),
+            ..Self::new(message, 1, true, received_at, outbox)
+        }
+    }
+
     pub(crate) fn publish(message: Bytes, received_at: Instant, outbox: &Rc<Outbox>) -> Self {
         Self {
             kind: RequestKind::Publish,
+            may_write: false,
             ..Self::new(message, 1, true, received_at, outbox)
         }
     }
@@ -112,7 +137,7 @@ impl Request {
         let server = ServerTag::default();
         Self {
             kind: RequestKind::Scan { cursor_at, server },
-            ..Self::new(message, 1, false, received_at, outbox)
+            ..Self::read(message, 1, received_at, outbox)
         }
     }
 
@@ -123,7 +148,7 @@ impl Request {
     ) -> Self {
         Self {
             kind: RequestKind::CountSubscribers,
-            ..Self::new(message, 1, false, received_at, outbox)
+            ..Self::read(message, 1, received_at, outbox)
         }
     }
 
@@ -138,6 +163,7 @@ impl Request {
         let once = !only_reads(CommandArguments::of(&message));
         Self {
             kind: RequestKind::Blocking(Box::new(BlockingCommand::new(&message, syntax))),
+            may_write: once,
             ..Self::new(message, 1, once, received_at, outbox)
         }
     }
@@ -150,7 +176,7 @@ impl Request {
     ) -> Self {
         Self {
             kind: RequestKind::Query(Rc::clone(reply)),
-            ..Self::new(message, 1, false, received_at, outbox)
+            ..Self::read(message, 1, received_at, outbox)
         }
     }
 
@@ -161,7 +187,14 @@ impl Request {
         received_at: Instant,
         outbox: &Rc<Outbox>,
     ) -> Self {
+        let may_write = {
+            let before_exec = Scanner::of_commands()
+                .messages(&block)
+                .take(hidden as usize);
+            !before_exec.map(CommandArguments::of).all(only_reads)
+        };
         Self {
+            may_write,
             kind: RequestKind::Transaction {
                 hidden,
                 skipped: 0,
@@ -179,7 +212,7 @@ impl Request {
     ) -> Self {
         Self {
             kind: RequestKind::Watch(watch),
-            ..Self::new(message, 1, false, received_at, outbox)
+            ..Self::read(message, 1, received_at, outbox)
         }
     }
 
@@ -199,6 +232,7 @@ impl Request {
             commands: 1,
             answered: 0,
             once: false,
+            may_write: false,
             may_have_run: false,
             kind: RequestKind::Plain,
             received_at,
@@ -244,7 +278,36 @@ impl Request {
 
     /// Whether one of the unanswered commands may change data.
     pub(crate) fn writes(&self) -> bool {
-        !self.unanswered_commands().all(only_reads)
+        self.may_write && !self.unanswered_commands().all(only_reads)
+    }
+
+    /// Whether no timeout of the endpoint may end the wait for a reply. The reply to a blocking
+    /// command may carry an element. A client that needs a close would repeat its command.
+    pub(crate) fn waits_without_limit(&self) -> bool {
+        self.as_blocking().is_some() || self.client().is_some_and(|it| it.closes_on_failure())
+    }
+
+    /// Makes the next commands of a batch a request of their own.
+    pub(crate) fn split_to(&mut self, commands: usize) -> Self {
+        let messages = Scanner::of_commands().messages(&self.message);
+        let end = messages
+            .take(self.answered + commands)
+            .map(<[u8]>::len)
+            .sum();
+        let reply_to = self.reply_to.clone();
+
+        self.commands -= commands;
+        if let Some((_, number)) = &mut self.reply_to {
+            *number += commands as u64;
+        }
+        Self {
+            message: self.message.split_to(end),
+            commands,
+            answered: std::mem::take(&mut self.answered),
+            kind: RequestKind::Plain,
+            reply_to,
+            ..*self
+        }
     }
 
     fn unanswered_commands(&self) -> impl Iterator<Item = CommandArguments<'_>> {
@@ -291,6 +354,7 @@ impl Request {
         replies: &mut impl Iterator<Item = &'r [u8]>,
     ) -> Option<Outcome<'r>> {
         let is_transaction = matches!(self.kind, RequestKind::Transaction { .. });
+        let may_have_effect = self.may_write || self.once;
         let mut outcome = Outcome {
             replies: Vec::new(),
             had_effect: false,
@@ -305,18 +369,21 @@ impl Request {
             let is_queued_or_discarded =
                 is_transaction && (reply == b"+QUEUED\r\n" || reply.starts_with(b"-"));
             let was_executed = !is_temporary_refusal(reply) && !is_queued_or_discarded;
-            outcome.had_effect |= was_executed && !only_reads(command);
+            outcome.had_effect |= was_executed && may_have_effect && !only_reads(command);
         }
         Some(outcome)
     }
 
-    /// Delivers the server's replies.
-    pub(crate) fn finish(mut self, outcome: &Outcome<'_>) {
-        for reply in &outcome.replies {
-            if !self.takes_hidden_reply(reply) {
-                self.answer_some(reply, 1, Flush::Now);
-            }
-        }
+    /// Returns those of the server's replies that the client gets.
+    pub(crate) fn visible_replies(&mut self, outcome: &Outcome<'_>) -> Vec<u8> {
+        let replies = outcome.replies.iter().copied();
+        let visible = replies.filter(|reply| !self.takes_hidden_reply(reply));
+        visible.flatten().copied().collect()
+    }
+
+    /// Delivers the replies to all unanswered commands.
+    pub(crate) fn finish(mut self, replies: &[u8]) {
+        self.answer_some(replies, self.commands, Flush::Now);
     }
 
     /// Ends a request that no server has answered.
@@ -367,7 +434,7 @@ impl Request {
     pub(crate) fn answer_some(&mut self, answers: &[u8], commands: usize, flush: Flush) {
         let edited = match self.kind {
             RequestKind::Scan { server, .. } => server.tag_reply(answers),
-            _ if self.may_have_run => Some(self.without_false_counts(answers)),
+            _ if self.may_have_run && self.may_write => Some(self.without_false_counts(answers)),
             _ => None,
         };
         let mut answers = edited.as_deref().unwrap_or(answers);
@@ -403,8 +470,9 @@ impl Request {
     }
 
     /// Gives every unanswered command the same reply.
-    pub(crate) fn answer(mut self, answer: &[u8]) {
-        self.answer_some(&answer.repeat(self.commands), self.commands, Flush::Now);
+    pub(crate) fn answer(self, answer: &[u8]) {
+        let replies = answer.repeat(self.commands);
+        self.finish(&replies);
     }
 
     /// Returns the unanswered remainder, for resending.

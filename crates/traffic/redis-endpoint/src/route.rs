@@ -1,6 +1,8 @@
 //! The destination of commands, and its validity period.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::{BootTime, PrimaryToken};
@@ -29,16 +31,27 @@ pub enum Route {
 /// The right to use a server as the primary. After its expiry, another server may be primary. The
 /// expiry is checked on the reply, not just on sending, so that a process that stalls in between
 /// stays safe.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Permit {
     pub token: PrimaryToken,
     /// Expiry time, on this machine's clock.
     pub until: BootTime,
+    /// `None` if a write's reply waits for no replica.
+    pub barrier: Option<BarrierRoute>,
+}
+
+/// The terms of a barrier, which `twinsite_model::redis` explains, with the ways to its replicas.
+#[derive(Clone)]
+pub struct BarrierRoute {
+    pub version: u64,
+    pub replicas: BTreeMap<SocketAddr, Arc<RedisServer>>,
+    /// Whether the primary has every write of the previous one, also the unacknowledged ones.
+    pub has_all_writes: bool,
 }
 
 impl Permit {
     /// Whether this permit is for the very next appointment after `former`.
-    fn follows(self, former: Self) -> bool {
+    pub(crate) fn follows(&self, former: &Self) -> bool {
         let last = former.token;
         self.token == PrimaryToken::new(last.generation.0, last.epoch.0 + 1)
     }
@@ -57,7 +70,7 @@ impl Route {
                 },
             ) => {
                 Arc::ptr_eq(server, other)
-                    && under.map(|permit| permit.token) == other_permit.map(|permit| permit.token)
+                    && under.as_ref().map(|it| it.token) == other_permit.as_ref().map(|it| it.token)
             }
             _ => false,
         }
@@ -71,9 +84,9 @@ impl Route {
         }
     }
 
-    const fn permit(&self) -> Option<Permit> {
+    const fn permit(&self) -> Option<&Permit> {
         match self {
-            Self::To { under, .. } => *under,
+            Self::To { under, .. } => under.as_ref(),
             Self::Nowhere { .. } => None,
         }
     }
@@ -84,6 +97,7 @@ impl Route {
             return None;
         };
         under
+            .as_ref()
             .is_none_or(|permit| now < permit.until)
             .then_some(server)
     }
@@ -116,7 +130,7 @@ impl Route {
             return false;
         };
 
-        permit.follows(*former_permit) && server.to_string() == former_server.to_string()
+        permit.follows(former_permit) && server.to_string() == former_server.to_string()
     }
 }
 
@@ -155,6 +169,11 @@ impl ConnectedRoute {
         self.status
     }
 
+    /// Returns the latest permit for the connection's server. It may have ended.
+    pub(crate) const fn permit(&self) -> Option<&Permit> {
+        self.latest.permit()
+    }
+
     /// Takes a change of the endpoint's route into account.
     pub(crate) fn follow(&mut self, route: &Route, now: BootTime) {
         let names_this_server =
@@ -172,7 +191,7 @@ impl ConnectedRoute {
     }
 
     pub(crate) fn may_send(&self, clock: fn() -> BootTime) -> bool {
-        let has_time = |permit: Permit| clock() + self.reply_margin < permit.until;
+        let has_time = |permit: &Permit| clock() + self.reply_margin < permit.until;
         self.status == RouteStatus::Current && self.latest.permit().is_none_or(has_time)
     }
 
@@ -181,7 +200,7 @@ impl ConnectedRoute {
     /// An endpoint that learned of the revocation in time was neither isolated nor stalled. It
     /// accepts replies until the next primary is named, so that a planned change outlasts a slow
     /// command. All those commands were sent under the permit. A hand-over carries them to the next
-    /// primary, and after a failure they belong to the reported loss.
+    /// primary. After a failure, the barrier has covered them, or they belong to the reported loss.
     pub(crate) fn accepts_replies(&self, clock: fn() -> BootTime) -> bool {
         let Some(permit) = self.latest.permit() else {
             return true;
@@ -223,6 +242,7 @@ mod tests {
         let permit = Permit {
             token: PrimaryToken::new(1, epoch),
             until: at(until),
+            barrier: None,
         };
         Route::To {
             server: Arc::new(server),

@@ -8,13 +8,14 @@ mod exchange;
 mod queue;
 mod server_change;
 
+use crate::barrier::{Barrier, Origin};
 use crate::blocking::BlockingCommand;
 use crate::counts::{CommandCounters, RedisEndpointStats, add};
 use crate::frame::Protocol;
 use crate::handshake::{ClientIdentity, Greeting, HandshakeOptions, handshake};
 use crate::options::RedisEndpointOptions;
 use crate::refusals::RefusalHistory;
-use crate::request::{Request, ServerTag, UNKNOWN_OUTCOME};
+use crate::request::{Request, UNKNOWN_OUTCOME};
 use crate::route::Route;
 use crate::scripts::Scripts;
 use crate::stale_cache::StaleCache;
@@ -23,11 +24,12 @@ use exchange::Exchange;
 use queue::Queue;
 use server_change::ServerChange;
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use twinsite_model::PrimaryToken;
 use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason, reset_on_close};
 
 /// Initial and maximum pause between connection attempts.
@@ -41,10 +43,20 @@ const STALE_AFTER: Duration = Duration::from_secs(2);
 pub(crate) type SharedCache = Rc<RefCell<Option<StaleCache>>>;
 
 /// The state that all server connections of an endpoint share.
-#[derive(Default)]
 pub(crate) struct SharedState {
+    pub(crate) barrier: Rc<Barrier>,
     pub(crate) watch_gate: WatchGate,
     server_change: ServerChange,
+}
+
+impl SharedState {
+    pub(crate) fn new(barrier: Barrier) -> Self {
+        Self {
+            barrier: Rc::new(barrier),
+            watch_gate: WatchGate::default(),
+            server_change: ServerChange::default(),
+        }
+    }
 }
 
 /// Why a connection is no longer usable.
@@ -83,6 +95,7 @@ struct AbandonedConnection {
 
 /// The server connection and command queue of one database.
 pub(crate) struct ServerConnection {
+    this: Weak<Self>,
     database: u8,
     protocol: Protocol,
     options: Cell<RedisEndpointOptions>,
@@ -113,7 +126,8 @@ impl ServerConnection {
         (counters, scripts, shared): (&Rc<CommandCounters>, &Rc<Scripts>, &Rc<SharedState>),
         route: watch::Receiver<Route>,
     ) -> Rc<Self> {
-        let connection = Rc::new(Self {
+        let connection = Rc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             database,
             protocol,
             options: Cell::new(options),
@@ -248,10 +262,17 @@ impl ServerConnection {
         }
 
         let bytes_max = self.options.get().waiting_bytes_max;
+        let bytes_max = bytes_max.saturating_sub(self.shared.barrier.held_bytes());
         let pushed = self.queue.borrow_mut().push(request, bytes_max);
         if let Err(request) = pushed {
             self.fail_unanswered(request, "too many commands are waiting");
         }
+    }
+
+    /// Sends a write again, before all other commands. The primary that has answered it is lost.
+    pub(crate) fn repeat(&self, write: Request) {
+        add(&self.counters.repeated, write.commands);
+        self.queue.borrow_mut().recall(write);
     }
 
     /// Serves stale replies to the waiting commands, and fails the commands that have timed out.
@@ -373,11 +394,10 @@ impl ServerConnection {
         let (stream, greeting) = connected?;
         *abandoned = None;
 
-        // Without the permission for `INFO`, only the address tells servers apart.
-        let by_address = || ServerTag::of(server.to_string().as_bytes());
-        let tag = greeting.process.unwrap_or_else(by_address);
-        self.queue.borrow_mut().server = tag;
-        self.shared.server_change.record_connection(tag);
+        self.queue.borrow_mut().server = greeting.process;
+        self.shared
+            .server_change
+            .record_connection(greeting.process);
         Ok((stream, greeting.identity))
     }
 
@@ -506,8 +526,8 @@ impl ServerConnection {
     }
 
     /// Settles all sent requests after a refusal. Returns false while `replies` lacks some of their
-    /// replies.
-    fn requeue_refused(&self, replies: &[u8]) -> bool {
+    /// replies. `token` is that of the server.
+    fn requeue_refused(&self, replies: &[u8], token: Option<PrimaryToken>) -> bool {
         let mut queue = self.queue.borrow_mut();
         let mut repeated = queue.in_flight();
         queue.restart_timeouts_if_blocked();
@@ -515,11 +535,17 @@ impl ServerConnection {
             return false;
         };
 
-        for (request, outcome) in finished {
+        for (mut request, outcome) in finished {
             repeated -= request.commands;
-            add(&self.counters.answered, request.commands);
             self.forget_cached(&request.message);
-            request.finish(&outcome);
+
+            let replies = request.visible_replies(&outcome);
+            if self.must_hold(&request) {
+                self.hold(request, &replies, token, &queue);
+            } else {
+                add(&self.counters.answered, request.commands);
+                request.finish(&replies);
+            }
         }
         add(&self.counters.repeated, repeated);
         true
@@ -534,11 +560,25 @@ impl ServerConnection {
             .map_or(0, |request| request.commands)
     }
 
-    /// Delivers the replies to commands of one batch.
+    #[inline]
+    fn must_hold(&self, request: &Request) -> bool {
+        request.may_write && request.client().is_some() && self.shared.barrier.is_active()
+    }
+
+    fn hold(&self, write: Request, replies: &[u8], token: Option<PrimaryToken>, queue: &Queue) {
+        let process = queue.server;
+        let origin = Origin { token, process };
+        let barrier = &self.shared.barrier;
+        barrier.hold(write, replies, origin, Weak::clone(&self.this));
+    }
+
+    /// Delivers the replies to commands of one batch, or leaves that to the barrier. `token` is that of
+    /// the server.
     fn deliver_to_awaited_request(
         &self,
         answers: &[u8],
         commands: usize,
+        token: Option<PrimaryToken>,
     ) -> Result<(), ServerDisconnect> {
         let mut queue = self.queue.borrow_mut();
         queue.restart_timeouts_if_blocked();
@@ -552,8 +592,12 @@ impl ServerConnection {
             Some(_) | None => {}
         }
 
-        queue.answered(answers, commands);
-        add(&self.counters.answered, commands);
+        if !self.must_hold(request) {
+            queue.answered(answers, commands);
+            add(&self.counters.answered, commands);
+        } else if let Some(write) = queue.take_answered(answers, commands) {
+            self.hold(write, answers, token, &queue);
+        }
         Ok(())
     }
 }
@@ -569,6 +613,6 @@ async fn route_changed(route: &mut watch::Receiver<Route>, to: &Route) {
 }
 
 /// Returns the error reply for a command that no server answered. A retry may succeed.
-fn no_answer(why: &str) -> Vec<u8> {
+pub(crate) fn no_answer(why: &str) -> Vec<u8> {
     format!("-TRYAGAIN twinsite: no answer from Redis: {why}\r\n").into_bytes()
 }

@@ -3,28 +3,26 @@
 //! A *gap* is a time in which a confirmed subscription may have missed messages. The client's
 //! connection is then closed, as at a single Redis, because nothing else tells it of the loss. A
 //! silent server causes no gap, because TCP delivers the messages later. A planned change of the
-//! primary causes none either: see [`hand_over`].
+//! primary causes none either, except for notifications of expired keys: see [`hand_over`].
 //!
 //! The endpoint builds the client's confirmations of subscriptions itself, and drops those of the
 //! server. A confirmation waits at its place in the client's outbox, until a `PING` sent after the
 //! subscription is answered.
 
 mod hand_over;
-mod link;
 
 pub(crate) use hand_over::ReplicationCheck;
-pub(crate) use link::parse;
 
 use crate::counts::add;
 use crate::frame::{CommandArguments, Protocol, command};
+use crate::link::{Link, ServerReply, is_marker_channel, parse};
 use crate::outbox::{Flush, Outbox};
 use crate::refusals::is_temporary_refusal;
 use crate::route::Route;
 use crate::server_connection::{PAUSE_MAX, PAUSE_MIN};
 use crate::server_connections::ServerConnections;
 use crate::subscriptions::{ChannelKind, Subscriptions};
-use hand_over::MARKER_PREFIX;
-use link::{Link, ServerReply};
+use hand_over::Continuity;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -340,8 +338,12 @@ impl SubscriberState {
 
         let limit = self.response_timeout();
         let check = &self.servers.replication_check;
-        if !check.is_continuous(former, &to, limit).await {
-            return Err(NOT_CONTINUOUS.to_owned());
+        match check.continuity(former, &to, limit).await {
+            Continuity::None => return Err(NOT_CONTINUOUS.to_owned()),
+            Continuity::WithoutExpiries if self.subscriptions.borrow().may_get_expiries() => {
+                return Err("a key may have expired during the change of the primary".to_owned());
+            }
+            Continuity::WithoutExpiries | Continuity::Complete => {}
         }
 
         // The former server goes on relaying, so a busy server may take its time.
@@ -392,7 +394,7 @@ impl SubscriberState {
                     name,
                     channel,
                 } => {
-                    let is_marker = channel.starts_with(MARKER_PREFIX.as_bytes());
+                    let is_marker = is_marker_channel(channel);
                     if !is_marker && self.subscriptions.borrow().contains(kind, name) {
                         // A client of version 3 expects the push type instead of an array.
                         reply[0] = self.protocol.get().push();

@@ -42,6 +42,22 @@ impl Subscriptions {
         self.names[kind as usize].contains(name)
     }
 
+    /// Whether a notification of an expired key may match. Of a pattern, only the text before its
+    /// first special character counts.
+    pub(crate) fn may_get_expiries(&self) -> bool {
+        let [channels, patterns, _shards] = &self.names;
+        let is_channel = |name: &[u8]| {
+            name.starts_with(b"__keyspace@")
+                || (name.starts_with(b"__keyevent@") && name.ends_with(b":expired"))
+        };
+        let may_match = |pattern: &[u8]| {
+            let mut parts = pattern.split(|byte| b"*?[\\".contains(byte));
+            let start = parts.next().unwrap_or_default();
+            start.starts_with(b"__key") || b"__key".starts_with(start)
+        };
+        channels.iter().any(|it| is_channel(it)) || patterns.iter().any(|it| may_match(it))
+    }
+
     /// Adds subscriptions, and returns their confirmations. Returns `None` if they exceed the
     /// limit.
     pub(crate) fn add(

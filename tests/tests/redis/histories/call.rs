@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 pub(super) const INCREMENT_SCRIPT: &str = "return redis.call('INCR', KEYS[1])";
 pub(super) const INCREMENT_DIGEST: &str = "61636018f4e6b5817b89791bbed242f93fa089e3";
 
-/// Returns the time since the Unix epoch, in which the cluster reports its losses too.
+/// Returns the time since the Unix epoch, in which the cluster reports its changes too.
 pub(super) fn now() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap()
 }

@@ -20,7 +20,8 @@ const WATCHED: &str = "watched";
 /// Longest pause between two calls of a client.
 const PAUSE_MAX: Duration = Duration::from_millis(30);
 /// The errors with which a server declines to execute a command.
-const SERVER_REFUSALS: [&str; 5] = [
+const SERVER_REFUSALS: [&str; 6] = [
+    "-MISCONF",
     "-NOREPLICAS",
     "-READONLY",
     "-BUSY",

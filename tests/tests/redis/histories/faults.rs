@@ -1,12 +1,14 @@
 //! The faults under which a history is recorded.
 
 use super::messages::{confirm_subscription, next_message};
-use crate::redis::fixture::RedisLab;
+use crate::redis::fixture::{RedisLab, SOON};
+use crate::redis::managed_redis::fill_disk;
 use fastrand::Rng;
 use std::thread::sleep;
 use std::time::Duration;
 use twinsite_drill::process_name::ProcessName;
 use twinsite_model::NodeName;
+use twinsite_tests::retry;
 
 /// The rate of a narrow link, in bytes per second: 20 Mbit/s.
 const NARROW_RATE: u64 = 2_500_000;
@@ -39,10 +41,16 @@ pub(super) enum Kind {
     SlowClients,
     /// A switch over narrow links, while there are many scripts to load.
     NarrowLink,
+    FrozenServer,
+    /// The node and the server of a host end, and its site is silent.
+    LostHost,
+    /// Large values fill a narrow link, so that the replica falls behind.
+    CrowdedLink,
+    FullDisk,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Cut,
         Self::Isolation,
         Self::Switch,
@@ -53,7 +61,14 @@ impl Kind {
         Self::RestartedReplica,
         Self::SlowClients,
         Self::NarrowLink,
+        Self::FrozenServer,
+        Self::LostHost,
+        Self::CrowdedLink,
+        Self::FullDisk,
     ];
+
+    /// Number of kinds in the first round, which is all of a short run.
+    pub(super) const FIRST_ROUND: usize = 10;
 
     /// Whether clients must see no error.
     pub(super) fn is_planned(self) -> bool {
@@ -63,8 +78,12 @@ impl Kind {
         )
     }
 
-    pub(super) fn may_lose_writes(self) -> bool {
-        !self.is_planned() && !matches!(self, Self::SlowCommand | Self::RestartedReplica)
+    pub(super) fn may_fail_over(self) -> bool {
+        !self.is_planned()
+            && !matches!(
+                self,
+                Self::SlowCommand | Self::RestartedReplica | Self::CrowdedLink
+            )
     }
 }
 
@@ -83,15 +102,28 @@ impl Fault {
         length: Duration::ZERO,
     };
 
-    /// Returns endless rounds, each with every kind of fault. The first round is at the primary.
+    /// It outlasts the failover.
+    pub(super) const ISOLATION: Self = Self {
+        kind: Kind::Isolation,
+        at_replica: false,
+        length: Duration::from_secs(6),
+    };
+
+    /// Returns endless rounds, each with every kind of fault. The first round is shorter, and at the
+    /// primary.
     pub(super) fn schedule(mut random: Rng) -> impl Iterator<Item = Self> {
         (0_u64..).flat_map(move |round| {
-            let mut kinds = Kind::ALL;
+            let mut kinds = Kind::ALL.to_vec();
+            if round == 0 {
+                kinds.truncate(Kind::FIRST_ROUND);
+            }
             random.shuffle(&mut kinds);
-            kinds.map(|kind| {
+
+            let faults = kinds.into_iter().map(|kind| {
                 let milliseconds = match kind {
                     Kind::Switch | Kind::Reload => 0..=0,
                     Kind::SlowCommand => 900..=3000,
+                    Kind::FrozenServer | Kind::LostHost => 500..=9000,
                     _ => 500..=5000,
                 };
                 Self {
@@ -99,7 +131,8 @@ impl Fault {
                     at_replica: round > 0 && random.u8(..3) == 0,
                     length: Duration::from_millis(random.u64(milliseconds)),
                 }
-            })
+            });
+            faults.collect::<Vec<_>>()
         })
     }
 
@@ -118,6 +151,10 @@ impl Fault {
             Kind::RestartedReplica => self.kill(lab, &ProcessName::ManagedRedis(replica.clone())),
             Kind::SlowClients => switch_with_slow_clients(lab, node, replica)?,
             Kind::NarrowLink => switch_over_narrow_links(lab, primary, replica),
+            Kind::FrozenServer => self.freeze(lab, &ProcessName::ManagedRedis(node.clone())),
+            Kind::LostHost => self.lose_host(lab, node),
+            Kind::CrowdedLink => crowd_narrow_links(lab, primary)?,
+            Kind::FullDisk => self.fill_disk(lab, node),
         }
         Ok(())
     }
@@ -135,6 +172,43 @@ impl Fault {
         lab.kill(process);
         sleep(self.length);
         lab.restart(process);
+    }
+
+    fn freeze(self, lab: &mut RedisLab, process: &ProcessName) {
+        lab.test.cluster.freeze(process).unwrap();
+        sleep(self.length);
+        lab.test.cluster.thaw(process).unwrap();
+    }
+
+    fn lose_host(self, lab: &mut RedisLab, node: &NodeName) {
+        let processes = [ProcessName::ManagedRedis, ProcessName::Node].map(|it| it(node.clone()));
+        lab.cut(|from, _| from == node);
+        processes.iter().for_each(|process| lab.kill(process));
+        sleep(self.length);
+
+        processes.iter().for_each(|process| lab.restart(process));
+        lab.heal();
+        sleep(self.length);
+    }
+
+    fn fill_disk(self, lab: &RedisLab, node: &NodeName) {
+        let mut server = lab.server(node);
+        let files = fill_disk(&mut server);
+        sleep(self.length);
+
+        for file in files {
+            drop(std::fs::remove_file(file)); // a rewrite may have removed it
+        }
+        retry("a repaired disk", SOON, || {
+            server.ask(&["BGREWRITEAOF"]).unwrap();
+            let info = server.ask(&["INFO", "persistence"]).unwrap();
+            info.contains("aof_last_write_status:ok")
+                .then_some(())
+                .ok_or(info)
+        });
+        lab.show_when("healthy servers", |shown| {
+            (0..2).all(|server| shown["servers"][server]["impairments"][0].is_null())
+        });
     }
 
     fn keep_busy(self, lab: &RedisLab, node: &NodeName) -> Result<(), String> {
@@ -188,4 +262,20 @@ fn switch_over_narrow_links(lab: &RedisLab, from: &NodeName, to: &NodeName) {
     // The reply shows that the endpoint has loaded the scripts. The other clients record errors.
     client.ask(&["GET", "any"]).unwrap();
     lab.heal();
+}
+
+/// Each value keeps the link busy for two seconds.
+fn crowd_narrow_links(lab: &RedisLab, primary: &NodeName) -> Result<(), String> {
+    let mut client = lab.endpoints[primary].connect();
+    let value = "x".repeat(2 * NARROW_RATE as usize);
+
+    lab.narrow(NARROW_RATE);
+    let replies = [(); 2].map(|()| client.ask(&["SET", "large", &value]).unwrap());
+    lab.heal();
+
+    client.ask(&["DEL", "large"]).unwrap();
+    if replies != ["+OK"; 2] {
+        return Err(format!("large values got {replies:?}"));
+    }
+    Ok(())
 }

@@ -128,6 +128,9 @@ fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {
             token: Some(token_to_pb(primary.token)),
             since_ms: primary.since.0,
             paired: primary.mode != RedisMode::Solo,
+            synchronous: primary.barrier.is_some(),
+            synchronous_pending: primary.barrier.is_none()
+                && spec.redis.replication.is_synchronous(),
         });
 
     let moves = state.redis.moves.iter().map(|change| v1::RedisMove {

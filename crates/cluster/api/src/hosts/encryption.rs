@@ -1,6 +1,7 @@
 //! Judges whether the traffic between the hosts is encrypted.
 
 use crate::v1::{Encryption, HostCheck};
+use std::collections::BTreeSet;
 use twinsite_model::spec::validate;
 use twinsite_model::transit::{is_exposed, is_supported, targets};
 use twinsite_model::{ClusterSpec, Format};
@@ -9,10 +10,14 @@ use twinsite_model::{ClusterSpec, Format};
 pub(crate) fn assess(
     spec: &ClusterSpec,
     format: Format,
+    stranded: &BTreeSet<String>,
     checks: &[HostCheck],
 ) -> (Encryption, Vec<String>) {
     let findings = validate::clear_text(spec);
     let mut lines: Vec<_> = findings.iter().map(ToString::to_string).collect();
+    lines.extend(stranded.iter().map(|address| {
+        format!("{address} has lost its node, so nothing is sent there until that is decided")
+    }));
 
     let upstreams = spec.upstreams.iter();
     let accepted = upstreams.filter(|it| it.clear_text && is_exposed(spec, it));
@@ -50,12 +55,18 @@ mod tests {
     fn only_a_finished_upgrade_without_direct_connections_is_complete() {
         let example = include_str!("../../../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(example).unwrap();
-        assert_eq!(assess(&spec, Format::NEWEST, &[]).0, Encryption::NotNeeded);
+        assert_eq!(
+            assess(&spec, Format::NEWEST, &BTreeSet::new(), &[]).0,
+            Encryption::NotNeeded
+        );
 
         spec.policy.encrypt_private = true;
-        assert_eq!(assess(&spec, Format::NEWEST, &[]).0, Encryption::Complete);
         assert_eq!(
-            assess(&spec, Format::PREVIOUS, &[]).0,
+            assess(&spec, Format::NEWEST, &BTreeSet::new(), &[]).0,
+            Encryption::Complete
+        );
+        assert_eq!(
+            assess(&spec, Format::PREVIOUS, &BTreeSet::new(), &[]).0,
             Encryption::Incomplete
         );
 
@@ -64,7 +75,7 @@ mod tests {
             direct_connections: vec!["has 2 earlier connections".to_owned()],
             ..HostCheck::default()
         };
-        let (encryption, lines) = assess(&spec, Format::NEWEST, &[check]);
+        let (encryption, lines) = assess(&spec, Format::NEWEST, &BTreeSet::new(), &[check]);
         assert_eq!(encryption, Encryption::Incomplete);
         assert_eq!(lines, ["gra-1 has 2 earlier connections"]);
     }

@@ -72,7 +72,7 @@ impl MembershipService for Service {
         let state = self.0.backend.local_state();
         let spec = state.spec.clone();
         let (encryption, unencrypted) = spec.as_ref().map_or_else(Default::default, |spec| {
-            hosts::encryption::assess(spec, state.format, &hosts)
+            hosts::encryption::assess(spec, state.format, &state.stranded, &hosts)
         });
         let (differences, open_ports) = spec.map_or_else(Default::default, |spec| {
             (

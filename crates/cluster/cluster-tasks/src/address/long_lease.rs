@@ -41,6 +41,8 @@ struct Confirmations {
     given_up: BTreeMap<FloatingIpName, Token>,
     /// The site to which this process has moved the application without a quorum.
     application_site: Option<SiteName>,
+    /// The period of the Redis barrier in which this node has gone alone.
+    alone_in: Option<Revision>,
 }
 
 impl LongLeaseWatch {
@@ -76,6 +78,15 @@ impl LongLeaseWatch {
 
     pub(crate) fn application_site(&self) -> Option<SiteName> {
         self.0.lock().application_site.clone()
+    }
+
+    /// Lets this node's permits name no replica. Its disk must have that decision already.
+    pub(crate) fn go_alone_in(&self, period: Revision) {
+        self.0.lock().alone_in = Some(period);
+    }
+
+    pub(crate) fn is_alone_in(&self, period: Revision) -> bool {
+        self.0.lock().alone_in == Some(period)
     }
 
     /// Ends the confirmations for a token. Call this before its release, on which the leader relies.

@@ -133,7 +133,9 @@ pub async fn wait_for_redis_handover<M: NodeRuntime>(
     // After a slow command, a primary briefly takes its replica for silent.
     let state = raft.state();
     let primary = state.redis.primary.as_ref();
+    let barrier = primary.and_then(|primary| primary.barrier.as_ref());
     let had_replica = primary.is_some_and(|primary| primary.mode != RedisMode::Solo)
+        || barrier.is_some_and(|barrier| !barrier.replicas.is_empty())
         || status.was_busy::<M>(M::boot_now() - ROLE_SWAP_TIME);
     let is_needed = |state: &State| match (&state.redis.switch, &state.redis.primary) {
         (Some(switch), _) => switch.to.is_some(),

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use twinsite_controller::RedisServerView;
 use twinsite_controller::report::RedisAccessFailure;
-use twinsite_model::RedisIncarnation;
+use twinsite_model::{BarrierStall, RedisIncarnation, Revision};
 
 /// The observed state of a Redis server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +86,19 @@ pub trait RedisControl: Send + Sync + 'static {
 
     /// Returns the state of the local endpoint.
     fn endpoint(&self) -> RedisEndpointStatus;
+
+    /// Whether this host has no endpoint, or one that is known to obey a barrier.
+    fn supports_barrier(&self) -> bool;
+
+    /// Returns the replicas that keep the local endpoint's writes waiting.
+    fn stall(&self) -> BarrierStall;
+
+    /// Records durably that this node goes alone in a period of the barrier. Returns whether that
+    /// has succeeded.
+    fn record_going_alone(&self, period: Revision) -> impl Future<Output = bool> + Send;
+
+    /// Whether the disk has that record. An unreadable record counts.
+    fn has_gone_alone(&self, period: Revision) -> impl Future<Output = bool> + Send;
 }
 
 /// A server's response to a probe.

@@ -12,30 +12,34 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
-use twinsite_model::{BootTime, DisabledRule, NodeId, PrimaryToken};
+use twinsite_model::{BarrierTerms, BootTime, DisabledRule, NodeId, PrimaryToken};
 
 /// A node's response to the endpoint of any host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PermitGrant {
     /// Address of the primary.
     pub server: SocketAddr,
     pub token: PrimaryToken,
     /// Validity, counted from before the request.
     pub duration: Duration,
+    /// `None` with asynchronous replication.
+    pub barrier: Option<BarrierTerms>,
 }
 
 /// The right to use a primary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldPermit {
     /// Address of the primary.
     pub server: SocketAddr,
     pub token: PrimaryToken,
     /// End of the permit, on this machine's clock.
     pub until: BootTime,
+    /// `None` with asynchronous replication.
+    pub barrier: Option<BarrierTerms>,
 }
 
 /// Merges route updates from all nodes, which arrive in any order.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct PermitHolder {
     /// Tokens up to this one are rejected.
     stopped: Option<PrimaryToken>,
@@ -44,8 +48,8 @@ pub struct PermitHolder {
 
 impl PermitHolder {
     /// The newest permit. It may have expired.
-    pub const fn permit(&self) -> Option<HeldPermit> {
-        self.permit
+    pub fn permit(&self) -> Option<HeldPermit> {
+        self.permit.clone()
     }
 
     /// Applies one message. After a `Stop`, the endpoint may report that it has stopped.
@@ -59,17 +63,20 @@ impl PermitHolder {
                 server,
                 token,
                 until,
+                ref barrier,
             } => {
                 let is_stopped = Some(token) <= self.stopped;
                 let is_stopped = DisabledRule::PermitAfterStop.hook(is_stopped, false);
                 let is_newer = self
                     .permit
+                    .as_ref()
                     .is_none_or(|held| (held.token, held.until) < (token, until));
                 if !is_stopped && is_newer {
                     self.permit = Some(HeldPermit {
                         server,
                         token,
                         until,
+                        barrier: barrier.clone(),
                     });
                 }
             }
@@ -128,6 +135,7 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
                     server,
                     token,
                     duration,
+                    barrier,
                 }) = client.request(node, duration).await
                 else {
                     return;
@@ -138,6 +146,7 @@ pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
                     server,
                     token,
                     until: start + duration,
+                    barrier,
                 });
             });
         }
@@ -165,6 +174,7 @@ mod tests {
             server,
             token: PrimaryToken::new(1, epoch),
             until,
+            barrier: None,
         }
     }
 

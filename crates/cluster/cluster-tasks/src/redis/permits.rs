@@ -14,12 +14,13 @@ use crate::timing::timing;
 use parking_lot::{Mutex, MutexGuard};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::EndpointView;
 use twinsite_model::{
-    BootTime, DisabledRule, Incarnation, NodeId, PrimaryToken, RedisPrimary, State,
+    BarrierTerms, BootTime, DisabledRule, Incarnation, NodeId, PrimaryToken, State,
 };
 
 /// Number of renewals per permit duration.
@@ -40,6 +41,8 @@ pub enum RedisRouteUpdate {
         token: PrimaryToken,
         /// End of the permit, on this machine's clock.
         until: BootTime,
+        /// `None` with asynchronous replication.
+        barrier: Option<BarrierTerms>,
     },
 }
 
@@ -111,17 +114,16 @@ impl PermitIssuer {
         });
     }
 
-    fn issue(&self, server: SocketAddr, primary: &RedisPrimary, requested_at: BootTime) {
+    fn issue(&self, grant: PermitGrant, requested_at: BootTime) {
         let known = self.stopped_tokens();
-        let token = primary.token;
-        let until = requested_at + primary.permit;
-        if known.stopped.is_some_and(|stopped| token <= stopped) {
+        if known.stopped.is_some_and(|stopped| grant.token <= stopped) {
             return;
         }
         self.publish(RedisRouteUpdate::Use {
-            server,
-            token,
-            until,
+            server: grant.server,
+            token: grant.token,
+            until: requested_at + grant.duration,
+            barrier: grant.barrier,
         });
     }
 
@@ -153,7 +155,10 @@ impl PermitIssuer {
             let work = async {
                 match &primary {
                     None => self.stop(state.redis.token()),
-                    Some(primary) => self.renew(me, &raft, &peers, primary).await,
+                    Some(primary) => {
+                        self.renew(me, &raft, &peers, &long_leases, primary.permit)
+                            .await;
+                    }
                 }
                 record_task_progress();
                 M::sleep(pause).await;
@@ -176,11 +181,11 @@ impl PermitIssuer {
         long_leases: &LongLeaseWatch,
     ) {
         while let Some((state, confirmed_at)) = confirmed_by_keepers(raft, long_leases)
-            && let Some(primary) = state.redis.usable()
-            && let Some(server) = address(&state, primary.node)
+            && let Some(grant) = grant_of(&state, long_leases)
         {
-            self.issue(server, primary, confirmed_at);
-            M::sleep(primary.permit / RENEWALS).await;
+            let pause = grant.duration / RENEWALS;
+            self.issue(grant, confirmed_at);
+            M::sleep(pause).await;
         }
         std::future::pending::<()>().await;
     }
@@ -190,10 +195,11 @@ impl PermitIssuer {
         (me, incarnation): (NodeId, Incarnation),
         raft: &Consensus<M>,
         peers: &P,
-        primary: &RedisPrimary,
+        long_leases: &LongLeaseWatch,
+        timeout: Duration,
     ) {
         let requested_at = M::boot_now();
-        let Some(state) = confirmed_state(raft, peers, me, primary.permit).await else {
+        let Some(state) = confirmed_state(raft, peers, me, timeout).await else {
             return;
         };
 
@@ -205,11 +211,8 @@ impl PermitIssuer {
             .nodes
             .get(&me)
             .is_some_and(|known| known.incarnation == incarnation);
-        if is_known
-            && let Some(primary) = state.redis.usable()
-            && let Some(server) = address(&state, primary.node)
-        {
-            self.issue(server, primary, requested_at);
+        if is_known && let Some(grant) = grant_of(&state, long_leases) {
+            self.issue(grant, requested_at);
         }
     }
 }
@@ -250,48 +253,54 @@ pub(crate) async fn grant<M: NodeRuntime, P: PeerRpc>(
         return None;
     }
 
-    let primary = state.redis.usable()?;
-    Some(PermitGrant {
-        server: address(&state, primary.node)?,
-        token: primary.token,
-        duration: primary
-            .permit
-            .saturating_sub(requested_at.since(confirmed_at)),
-    })
+    let mut grant = grant_of(&state, long_leases)?;
+    grant.duration = grant
+        .duration
+        .saturating_sub(requested_at.since(confirmed_at));
+    Some(grant)
 }
 
-fn address(state: &State, node: NodeId) -> Option<SocketAddr> {
-    Some(state.spec.as_ref()?.redis_server(node)?.address)
+/// Returns the permit that follows from a confirmed state, with its full validity.
+fn grant_of(state: &State, long_leases: &LongLeaseWatch) -> Option<PermitGrant> {
+    let spec = state.spec.as_ref()?;
+    let primary = state.redis.usable()?;
+
+    let mut terms = None;
+    if let Some(barrier) = &primary.barrier {
+        let terms = terms.insert(barrier.terms(spec)?);
+        if long_leases.is_alone_in(barrier.period) {
+            terms.replicas.clear();
+        }
+    }
+
+    Some(PermitGrant {
+        server: spec.redis_server(primary.node)?.address,
+        token: primary.token,
+        duration: primary.permit,
+        barrier: terms,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
     use twinsite_consensus::TokioRuntime;
-    use twinsite_model::{RedisIncarnation, RedisMode, WallTime};
 
     type M = TokioRuntime;
 
-    fn primary(epoch: u64, permit: Duration) -> RedisPrimary {
-        RedisPrimary {
-            node: NodeId(1),
-            incarnation: RedisIncarnation(1),
+    fn primary(epoch: u64, duration: Duration) -> PermitGrant {
+        PermitGrant {
+            server: ([10, 0, 0, 1], 6_380).into(),
             token: PrimaryToken::new(1, epoch),
-            since: WallTime(0),
-            mode: RedisMode::Solo,
-            permit,
+            duration,
+            barrier: None,
         }
-    }
-
-    fn server() -> SocketAddr {
-        ([10, 0, 0, 1], 6_380).into()
     }
 
     #[test]
     fn an_endpoint_counts_as_stopped_only_after_confirming() {
         let permits = PermitIssuer::new(Arc::default());
-        permits.issue(server(), &primary(1, Duration::ZERO), M::boot_now());
+        permits.issue(primary(1, Duration::ZERO), M::boot_now());
         permits.stop(Some(PrimaryToken::new(1, 1)));
         assert_eq!(
             permits.view(),
@@ -311,7 +320,7 @@ mod tests {
         let long = Duration::from_secs(600);
         let permits = PermitIssuer::new(Arc::default());
         permits.stop(Some(PrimaryToken::new(1, 1)));
-        permits.issue(server(), &primary(1, long), M::boot_now());
+        permits.issue(primary(1, long), M::boot_now());
         assert_eq!(
             *permits.subscribe().borrow(),
             RedisRouteUpdate::Stop {
@@ -319,7 +328,7 @@ mod tests {
             }
         );
 
-        permits.issue(server(), &primary(2, long), M::boot_now());
+        permits.issue(primary(2, long), M::boot_now());
         assert!(matches!(
             *permits.subscribe().borrow(),
             RedisRouteUpdate::Use { .. }

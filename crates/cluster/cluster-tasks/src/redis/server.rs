@@ -43,6 +43,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             () = stop.cancelled() => {}
             () = self.follow_state() => {}
             () = self.follow_endpoint() => {}
+            () = self.follow_barrier() => {}
             () = probes::run(self.me, &self.raft, &self.control, &self.status, &self.changed) => {}
         }
     }
@@ -57,7 +58,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
     }
 
     /// Scales with the cluster's timing. `renew` is the interval between renewals of a lease.
-    fn inspection_interval(&self) -> Duration {
+    pub(super) fn inspection_interval(&self) -> Duration {
         (timing(&self.raft).renew * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
     }
 
@@ -112,7 +113,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             .nodes
             .get(&self.me)
             .is_some_and(|known| known.incarnation == self.incarnation);
-        let decides_alone = self.quorum.decides_alone::<M>(&timing(&self.raft));
+        let decides_alone = self.decides_alone(state);
         let order = seen.and_then(|seen| {
             let resumption = resumption(state, self.me, &seen).filter(|_| decides_alone);
             permitted(state, self.me, &seen, is_current).or(resumption)
@@ -136,6 +137,16 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
         if has_finished {
             self.inspect(state, at).await;
         }
+    }
+
+    /// Whether this node may resume a restarted primary. The replicas then copy its disk, so none of
+    /// them may stay a candidate.
+    fn decides_alone(&self, state: &State) -> bool {
+        let barrier = state.redis.usable().and_then(|it| it.barrier.as_ref());
+        let awaits_replicas = barrier.is_some_and(|barrier| {
+            !barrier.replicas.is_empty() && !self.quorum.long_leases.is_alone_in(barrier.period)
+        });
+        self.quorum.decides_alone::<M>(&timing(&self.raft)) && !awaits_replicas
     }
 
     /// Inspects the server and records the result. While a busy server delays that, the reports
@@ -192,11 +203,9 @@ fn permitted(
     is_current: bool,
 ) -> Option<RedisRoleChange> {
     let order = wanted(state, me, seen)?;
-    let demotes = matches!(
-        (seen.server.part, order),
-        (RedisRole::Primary { .. }, RedisRoleChange::Follow(_))
-    );
-    (is_current || !demotes).then_some(order)
+    let has_present_data = seen.server.part != RedisRole::Replica { linked: false };
+    let replaces_data = has_present_data && matches!(order, RedisRoleChange::Follow(_));
+    (is_current || !replaces_data).then_some(order)
 }
 
 /// Returns the order with which a restarted primary continues from its disk, if no replica can have
@@ -233,6 +242,8 @@ fn wanted(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRol
 
     if is_last {
         let paired = match last.mode {
+            // The endpoints hold the replies, so the server need not refuse any write.
+            _ if last.barrier.is_some() => false,
             RedisMode::Paired => true,
             RedisMode::Solo => false,
             RedisMode::Followed => matches!(seen.server.part, RedisRole::Primary { replicas: 1.. }),
@@ -280,6 +291,7 @@ mod tests {
             since: WallTime(0),
             mode,
             permit: Duration::from_millis(500),
+            barrier: None,
         });
         state
     }

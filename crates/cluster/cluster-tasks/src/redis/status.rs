@@ -6,7 +6,7 @@ use crate::runtime::NodeRuntime;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use twinsite_controller::report::{RedisAccess, RedisAccessFailure};
+use twinsite_controller::report::{BarrierView, RedisAccess, RedisAccessFailure};
 use twinsite_controller::{RedisServerView, RedisView};
 use twinsite_model::{BootTime, NodeId, PrimaryToken};
 
@@ -22,6 +22,8 @@ struct RedisObservations {
     busy_at: Option<BootTime>,
     tracker: ConditionTracker,
     endpoint: RedisEndpointStatus,
+    supports_barrier: bool,
+    barrier: Option<BarrierView>,
     /// The result of the last probe of each server, and the time at which it first occurred.
     access: BTreeMap<NodeId, (BootTime, RedisAccess)>,
 }
@@ -55,6 +57,8 @@ impl LocalRedisStatus {
             server,
             endpoint_waits: known.endpoint == RedisEndpointStatus::Waiting,
             endpoint_silent: known.endpoint == RedisEndpointStatus::Silent,
+            supports_barrier: known.supports_barrier,
+            barrier: known.barrier.clone(),
             ..RedisView::default()
         };
 
@@ -105,6 +109,15 @@ impl LocalRedisStatus {
 
     pub(super) fn record_endpoint(&self, endpoint: RedisEndpointStatus) {
         self.known().endpoint = endpoint;
+    }
+
+    /// Returns whether anything has changed.
+    pub(super) fn record_barrier(&self, is_supported: bool, view: Option<BarrierView>) -> bool {
+        let mut known = self.known();
+        let has_changed = (known.supports_barrier, &known.barrier) != (is_supported, &view);
+        known.supports_barrier = is_supported;
+        known.barrier = view;
+        has_changed
     }
 
     /// Records the offset of the primary on another host. `at` is a time before the request.

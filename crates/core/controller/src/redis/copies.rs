@@ -4,6 +4,7 @@
 //! The leader cannot distinguish a lost server from one that is cut off or still loading. So only
 //! an operator may discard a silent server's data in favour of an empty or stale copy.
 
+use super::barrier;
 use super::fitness::is_fit;
 use super::servers::{
     REPLICA_SILENCE_MAX, has_followed, is_at_owner, last_primary_contact, server, servers,
@@ -14,17 +15,21 @@ use std::cmp::Reverse;
 use std::time::Duration;
 use twinsite_model::{DisabledRule, NodeId, NodeName, RedisMode, RedisPrimary};
 
-/// A server is in step if it has all writes that are older than this. The time covers the detection
-/// of a fault, an election and the first pause between takeovers. Long leases extend it.
+/// Without a barrier, a server is in step if it has all writes that are older than this. The time covers
+/// the detection of a fault, an election and the first pause between takeovers. Long leases extend it.
 const IN_STEP_LAG_MAX: Duration = Duration::from_secs(30);
 const IN_STEP_LEASES: u32 = 10;
 
-/// Whether a server is known to lack at most the last primary's most recent writes.
+/// Whether a server is a candidate. Without a barrier, it may lack the most recent writes.
 pub(super) fn is_in_step(
     view: &View<'_>,
     last: &RedisPrimary,
     (node, seen): (NodeId, RedisServerView),
 ) -> bool {
+    if last.barrier.is_some() && !DisabledRule::RemovedReplicaTakesOver.is_seeded() {
+        return barrier::is_candidate(view, last, (node, seen));
+    }
+
     let mut limit = IN_STEP_LAG_MAX.max(view.timing.lease.saturating_mul(IN_STEP_LEASES));
     if view.state.redis.switch.is_some() {
         // No server falls further behind while all commands wait.
@@ -48,11 +53,17 @@ pub(super) fn is_good(
     last: &RedisPrimary,
     (node, seen): (NodeId, RedisServerView),
 ) -> bool {
-    let is_original = seen.incarnation == last.incarnation || (node == last.node && seen.keys > 0);
+    // The disk may lack the last writes, which a candidate has.
+    let has_restarted_with_best_copy =
+        node == last.node && seen.keys > 0 && !barrier::may_have_candidate(view, last);
+    let is_original = seen.incarnation == last.incarnation || has_restarted_with_best_copy;
+
     // A paired primary rejects writes without its replica. Only this evidence survives a restart of
     // all hosts.
-    let was_required =
-        last.mode == RedisMode::Paired && is_pair(view) && !lacks_all_keys(view, last, seen);
+    let was_required = last.barrier.is_none()
+        && last.mode == RedisMode::Paired
+        && is_pair(view)
+        && !lacks_all_keys(view, last, seen);
     is_original || was_required || is_in_step(view, last, (node, seen))
 }
 

@@ -56,7 +56,7 @@ pub(super) fn takeover(
     });
 
     let (to, why) = if let Some(owner) = waiting_owner(view, primary) {
-        // The owner's clients have no Redis at all, so the loss of the last writes is better.
+        // The owner's clients have no Redis at all, so this takeover needs no hand-over.
         let reached = replicas.filter(|replica| {
             owner_access(view, replica.0) == Some(RedisAccess::Reached)
                 && keeps_data(view, primary, *replica)

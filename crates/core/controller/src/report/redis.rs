@@ -1,8 +1,8 @@
 //! The part of a report that is about the managed Redis.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use twinsite_model::{NodeId, PrimaryToken, RedisIncarnation};
+use twinsite_model::{NodeId, PrimaryToken, RedisIncarnation, Revision};
 
 /// Time for which a node waits for each reply of its connected server. Redis is silent for the
 /// first five seconds of a script, and then replies `BUSY`.
@@ -31,6 +31,30 @@ pub struct RedisView {
     /// Results of the probes from this host, by the server's node. Empty on a host without an
     /// endpoint.
     pub access: BTreeMap<NodeId, RedisAccess>,
+    /// Whether the host has no endpoint, or one that can hold back replies. One of 0.19 cannot.
+    pub supports_barrier: bool,
+    /// `None` if the node's state has no barrier.
+    pub barrier: Option<BarrierView>,
+}
+
+/// A node's observations of one version of the barrier, which `twinsite_model::redis` explains.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct BarrierView {
+    pub version: Revision,
+    /// The replicas that keep the writes of this host's endpoint waiting, although the primary responds.
+    pub stalled: BTreeSet<NodeId>,
+    /// Whether this host's replica has every acknowledged write.
+    pub has_caught_up: bool,
+    /// `None` if the node is no deputy, or could still go alone.
+    pub word: Option<DeputyWord>,
+}
+
+/// A deputy's final statement about the present period of the barrier.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeputyWord {
+    /// All of its permits have named the replicas.
+    Waited,
+    WentAlone,
 }
 
 /// Whether a host can use a server of the managed Redis.

@@ -14,6 +14,11 @@ impl Format {
         self >= Self(4)
     }
 
+    /// Before, no node encrypted the traffic to an upstream.
+    pub(crate) fn strands_upstreams(self) -> bool {
+        self >= Self(20)
+    }
+
     /// Before, there was no history of specifications.
     pub(crate) fn remembers_earlier_specs(self) -> bool {
         self >= Self(6)

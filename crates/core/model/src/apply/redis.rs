@@ -5,10 +5,10 @@
 use super::refusal::Refusal;
 use super::{Effect, HandlerResult};
 use crate::event::Event;
-use crate::ids::{Epoch, NodeId, PrimaryToken};
+use crate::ids::{Epoch, NodeId, PrimaryToken, Revision};
 use crate::redis::{
-    REDIS_MOVES_MAX, RedisCommand, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisSwitch,
-    RedisSwitchKind,
+    REDIS_MOVES_MAX, RedisBarrier, RedisCommand, RedisLoss, RedisMode, RedisMove, RedisPrimary,
+    RedisSwitch, RedisSwitchKind,
 };
 use crate::state::State;
 use crate::time::WallTime;
@@ -16,8 +16,8 @@ use crate::time::WallTime;
 impl State {
     /// Applies a command about the primary Redis. A switch of the primary takes three commands:
     /// `Begin` gives the primary up, `Fence` records that it is out of use, and `Appoint` names the
-    /// next under a new token. `SetMode` applies only between switches. Each command names the
-    /// token that its proposer saw, so an outdated one is rejected.
+    /// next under a new token. `SetMode` and `SetBarrier` apply only between switches. Each
+    /// command names the token that its proposer saw, so an outdated one is rejected.
     ///
     /// `permit` is stored so that the next switch can wait it out.
     pub(super) fn drive_redis(
@@ -41,6 +41,7 @@ impl State {
                 mode,
                 permit,
                 loss,
+                barrier,
             } => {
                 self.check_redis_token(*after)?;
                 let token = PrimaryToken {
@@ -53,14 +54,23 @@ impl State {
                     incarnation: *incarnation,
                     token,
                     since: now,
-                    mode: *mode,
+                    mode: barrier.as_ref().map_or(*mode, RedisBarrier::mode),
                     permit: *permit,
+                    barrier: barrier.clone(),
                 };
                 self.appoint_redis(primary, *loss)
             }
             RedisCommand::SetMode { token, mode } => {
                 self.check_redis_token(Some(*token))?;
                 self.set_redis_mode(*mode)
+            }
+            RedisCommand::SetBarrier {
+                token,
+                after,
+                barrier,
+            } => {
+                self.check_redis_token(Some(*token))?;
+                self.set_redis_barrier(*after, barrier.clone())
             }
         }
     }
@@ -187,14 +197,34 @@ impl State {
         ))
     }
 
-    fn set_redis_mode(&mut self, mode: RedisMode) -> HandlerResult {
-        if self.redis.switch.is_some() {
+    fn usable_redis_primary(&mut self) -> Result<&mut RedisPrimary, Refusal> {
+        match (&mut self.redis.primary, &self.redis.switch) {
+            (Some(primary), None) => Ok(primary),
+            _ => Err(Refusal::RedisSwitching),
+        }
+    }
+
+    /// The check of `after` keeps a late proposal from restoring a candidate that has been removed.
+    fn set_redis_barrier(
+        &mut self,
+        after: Option<Revision>,
+        barrier: Option<RedisBarrier>,
+    ) -> HandlerResult {
+        let primary = self.usable_redis_primary()?;
+        if primary.barrier.as_ref().map(|it| it.version) != after {
             return Err(Refusal::RedisSwitching);
         }
-        let Some(primary) = &mut self.redis.primary else {
-            return Err(Refusal::RedisSwitching);
-        };
-        if primary.mode == mode {
+
+        let mode = barrier.as_ref().map_or(RedisMode::Solo, RedisBarrier::mode);
+        primary.barrier = barrier;
+        let has_changed = std::mem::replace(&mut primary.mode, mode) != mode;
+        let event = has_changed.then_some(Event::RedisModeSet { mode });
+        Ok((Effect::Done, event.into_iter().collect()))
+    }
+
+    fn set_redis_mode(&mut self, mode: RedisMode) -> HandlerResult {
+        let primary = self.usable_redis_primary()?;
+        if primary.mode == mode || primary.barrier.is_some() {
             return Ok((Effect::Unchanged, Vec::new()));
         }
 
@@ -206,7 +236,10 @@ impl State {
     /// it for a while.
     pub(super) fn abandon_redis_primary(&mut self, why: &str) {
         let redis = &mut self.redis;
-        if redis.primary.is_some() {
+        if let Some(primary) = &mut redis.primary {
+            // The survivor may have missed the removal of a candidate, so the loss must be reported.
+            primary.barrier = None;
+
             let why = why.to_owned();
             let by = "recovery".to_owned();
             redis.switch = Some(RedisSwitch {

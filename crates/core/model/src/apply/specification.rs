@@ -17,6 +17,7 @@ use crate::state::ticket_keys::{self, TicketKey, TicketSecret};
 use crate::state::{EARLIER_SPECS_BYTES_MAX, EARLIER_SPECS_MAX, EarlierSpec, State};
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
+use crate::transit;
 use std::sync::Arc;
 
 /// Maximum length of [`State::former_public_addresses`].
@@ -287,6 +288,9 @@ impl State {
             self.follow_tcp_servers(&former, &spec);
             self.forget_outdated_move_results(&former, &spec);
             self.remember_public_addresses(&former, &spec);
+            if self.format.strands_upstreams() {
+                self.stranded = transit::stranded(&former, &self.stranded, &spec);
+            }
         }
         self.forget_removed_upstreams_and_nodes(&spec);
 

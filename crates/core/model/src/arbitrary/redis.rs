@@ -1,12 +1,12 @@
 //! Arbitrary commands and states of the managed Redis, for property tests.
 
 use super::values::{node, text, token, wall};
-use crate::ids::Epoch;
+use crate::ids::{Epoch, Revision};
 use crate::redis::{
-    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState,
-    RedisSwitch, RedisSwitchKind,
+    BarrierReplica, RedisBarrier, RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove,
+    RedisPrimary, RedisState, RedisSwitch, RedisSwitchKind, ReplicaStage,
 };
-use proptest::collection::vec_deque;
+use proptest::collection::{btree_map, vec_deque};
 use proptest::option::of;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -29,6 +29,47 @@ fn permit() -> impl Strategy<Value = Duration> {
 
 fn redis_incarnation() -> impl Strategy<Value = RedisIncarnation> {
     any::<u64>().prop_map(RedisIncarnation)
+}
+
+fn version() -> impl Strategy<Value = Revision> {
+    (0..3_u64).prop_map(Revision)
+}
+
+fn barrier() -> BoxedStrategy<RedisBarrier> {
+    let stage = select(vec![
+        ReplicaStage::Announced,
+        ReplicaStage::CatchingUp,
+        ReplicaStage::Candidate,
+    ]);
+    let replica = (redis_incarnation(), stage)
+        .prop_map(|(incarnation, stage)| BarrierReplica { incarnation, stage });
+    let members = (
+        btree_map(node(), replica, 0..3),
+        btree_map(node(), version(), 0..2),
+    );
+
+    (
+        version(),
+        version(),
+        members,
+        any::<u32>(),
+        wall(),
+        any::<bool>(),
+    )
+        .prop_map(
+            |(version, period, (replicas, deputies), failed_joins, joins_from, has_all_writes)| {
+                RedisBarrier {
+                    version,
+                    period,
+                    replicas,
+                    deputies,
+                    failed_joins,
+                    joins_from,
+                    has_all_writes,
+                }
+            },
+        )
+        .boxed()
 }
 
 fn switch_kind() -> impl Strategy<Value = RedisSwitchKind> {
@@ -56,9 +97,10 @@ pub(super) fn command() -> BoxedStrategy<RedisCommand> {
             redis_incarnation(),
             mode(),
             permit(),
-            of(loss())
+            of(loss()),
+            of(barrier())
         )
-            .prop_map(|(after, node, incarnation, mode, permit, loss)| {
+            .prop_map(|(after, node, incarnation, mode, permit, loss, barrier)| {
                 RedisCommand::Appoint {
                     after,
                     node,
@@ -66,8 +108,16 @@ pub(super) fn command() -> BoxedStrategy<RedisCommand> {
                     mode,
                     permit,
                     loss,
+                    barrier,
                 }
             }),
+        (token(), of(version()), of(barrier())).prop_map(|(token, after, barrier)| {
+            RedisCommand::SetBarrier {
+                token,
+                after,
+                barrier,
+            }
+        }),
         (token(), mode()).prop_map(|(token, mode)| RedisCommand::SetMode { token, mode }),
     ]
     .boxed()
@@ -82,15 +132,17 @@ pub(super) fn state() -> impl Strategy<Value = RedisState> {
         wall(),
         mode(),
         permit(),
+        of(barrier()),
     )
         .prop_map(
-            |(node, incarnation, token, since, mode, permit)| RedisPrimary {
+            |(node, incarnation, token, since, mode, permit, barrier)| RedisPrimary {
                 node,
                 incarnation,
                 token,
                 since,
                 mode,
                 permit,
+                barrier,
             },
         );
 

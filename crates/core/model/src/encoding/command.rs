@@ -573,6 +573,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         Wire::BeginRedisSwitch(c) => Command::Redis(redis::read_begin(c)?),
         Wire::FenceRedis(c) => Command::Redis(redis::read_fence(c)?),
         Wire::AppointRedis(c) => Command::Redis(redis::read_appoint(c)?),
+        Wire::SetRedisBarrier(c) => Command::Redis(redis::read_set_barrier(c)?),
         Wire::SetRedisMode(c) => Command::Redis(redis::read_mode(c)?),
         Wire::EndDrill(c) => Command::EndDrill {
             drill: DrillId(c.drill),

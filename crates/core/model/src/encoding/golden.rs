@@ -123,7 +123,9 @@ fn states() -> Vec<(&'static str, State)> {
             samples::state_with_application_site(),
         ),
         ("state-unstarted", samples::state_with_unstarted_upstream()),
+        ("state-stranded", samples::transit::state()),
         ("state-kinds", samples::kinds::state()),
+        ("state-redis-barrier", samples::redis_barrier::state()),
         ("state-long-lease", samples::long_leases::state()),
     ]
 }

@@ -3,10 +3,10 @@
 use super::fields::{WireEnum, read_nanos, read_token, required_token, write_nanos, write_token};
 use super::wire::log_proposal::Command as Wire;
 use super::{DecodeError, wire};
-use crate::ids::{Epoch, NodeId};
+use crate::ids::{Epoch, NodeId, Revision};
 use crate::redis::{
-    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState,
-    RedisSwitch, RedisSwitchKind,
+    BarrierReplica, RedisBarrier, RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove,
+    RedisPrimary, RedisState, RedisSwitch, RedisSwitchKind, ReplicaStage,
 };
 use crate::time::WallTime;
 
@@ -33,6 +33,7 @@ pub(super) fn write_command(command: &RedisCommand) -> Wire {
             mode,
             permit,
             loss,
+            barrier,
         } => Wire::AppointRedis(wire::AppointRedis {
             after: after.map(write_token),
             node: node.0,
@@ -40,6 +41,16 @@ pub(super) fn write_command(command: &RedisCommand) -> Wire {
             mode: mode.write(),
             permit_ns: write_nanos(*permit),
             loss: loss.map(write_loss),
+            barrier: barrier.as_ref().map(write_barrier),
+        }),
+        RedisCommand::SetBarrier {
+            token,
+            after,
+            barrier,
+        } => Wire::SetRedisBarrier(wire::SetRedisBarrier {
+            token: Some(write_token(*token)),
+            after: after.map(|after| after.0),
+            barrier: barrier.as_ref().map(write_barrier),
         }),
         RedisCommand::SetMode { token, mode } => Wire::SetRedisMode(wire::SetRedisMode {
             token: Some(write_token(*token)),
@@ -71,6 +82,77 @@ pub(super) fn read_appoint(c: wire::AppointRedis) -> Result<RedisCommand, Decode
         mode: RedisMode::read_required(c.mode, "mode")?,
         permit: read_nanos(c.permit_ns),
         loss: c.loss.map(read_loss),
+        barrier: c.barrier.map(read_barrier).transpose()?,
+    })
+}
+
+pub(super) fn read_set_barrier(c: wire::SetRedisBarrier) -> Result<RedisCommand, DecodeError> {
+    Ok(RedisCommand::SetBarrier {
+        token: required_token(c.token)?,
+        after: c.after.map(Revision),
+        barrier: c.barrier.map(read_barrier).transpose()?,
+    })
+}
+
+fn write_barrier(barrier: &RedisBarrier) -> wire::LogRedisBarrier {
+    let replica = |(node, replica): (&NodeId, &BarrierReplica)| {
+        let stage = match replica.stage {
+            ReplicaStage::Announced => wire::LogReplicaStage::Unspecified,
+            ReplicaStage::CatchingUp => wire::LogReplicaStage::CatchingUp,
+            ReplicaStage::Candidate => wire::LogReplicaStage::Candidate,
+        };
+        wire::LogBarrierReplica {
+            node: node.0,
+            life: replica.incarnation.0,
+            stage: stage.into(),
+        }
+    };
+    let deputy = |(node, lease): (&NodeId, &Revision)| wire::LogBarrierDeputy {
+        node: node.0,
+        lease: lease.0,
+    };
+
+    wire::LogRedisBarrier {
+        version: barrier.version.0,
+        period: barrier.period.0,
+        replicas: barrier.replicas.iter().map(replica).collect(),
+        deputies: barrier.deputies.iter().map(deputy).collect(),
+        failed_joins: barrier.failed_joins,
+        joins_from_ms: barrier.joins_from.0,
+        has_all_writes: barrier.has_all_writes,
+    }
+}
+
+fn read_barrier(barrier: wire::LogRedisBarrier) -> Result<RedisBarrier, DecodeError> {
+    let replica = |replica: wire::LogBarrierReplica| {
+        let stage = match wire::LogReplicaStage::try_from(replica.stage) {
+            Ok(wire::LogReplicaStage::Unspecified) => ReplicaStage::Announced,
+            Ok(wire::LogReplicaStage::CatchingUp) => ReplicaStage::CatchingUp,
+            Ok(wire::LogReplicaStage::Candidate) => ReplicaStage::Candidate,
+            Err(_) => {
+                return Err(DecodeError::newer(format!(
+                    "ReplicaStage {}",
+                    replica.stage
+                )));
+            }
+        };
+        let incarnation = RedisIncarnation(replica.life);
+        Ok((NodeId(replica.node), BarrierReplica { incarnation, stage }))
+    };
+    let deputy = |deputy: wire::LogBarrierDeputy| (NodeId(deputy.node), Revision(deputy.lease));
+
+    Ok(RedisBarrier {
+        version: Revision(barrier.version),
+        period: Revision(barrier.period),
+        replicas: barrier
+            .replicas
+            .into_iter()
+            .map(replica)
+            .collect::<Result<_, _>>()?,
+        deputies: barrier.deputies.into_iter().map(deputy).collect(),
+        failed_joins: barrier.failed_joins,
+        joins_from: WallTime(barrier.joins_from_ms),
+        has_all_writes: barrier.has_all_writes,
     })
 }
 
@@ -132,6 +214,7 @@ pub(super) fn write(state: &RedisState) -> Option<wire::SnapshotRedis> {
                 since_ms: primary.since.0,
                 mode: primary.mode.write(),
                 permit_ns: write_nanos(primary.permit),
+                barrier: primary.barrier.as_ref().map(write_barrier),
             }),
         switch: state
             .switch
@@ -157,6 +240,7 @@ pub(super) fn read(state: wire::SnapshotRedis) -> Result<RedisState, DecodeError
             since: WallTime(primary.since_ms),
             mode: RedisMode::read_required(primary.mode, "mode")?,
             permit: read_nanos(primary.permit_ns),
+            barrier: primary.barrier.map(read_barrier).transpose()?,
         })
     };
 

@@ -92,6 +92,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         longest_lease_ns: write_nanos(state.longest_lease.lease),
         longest_wait_ns: write_nanos(state.longest_lease.wait),
         long_leases: state.long_leases.iter().map(long_lease::write).collect(),
+        stranded: state.stranded.iter().cloned().collect(),
         drill: state.drill.as_ref().map(drill::write),
         drills: state.drills.iter().map(drill::write_record).collect(),
         ticket_keys: state.ticket_keys.iter().map(write_ticket_key).collect(),
@@ -169,6 +170,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             wait: read_nanos(state.longest_wait_ns),
         },
         long_leases: table(state.long_leases, "long_leases", long_lease::read)?,
+        stranded: state.stranded.into_iter().collect(),
         nodes: table(state.nodes, "nodes", |node| Ok(read_node(node)))?,
         // The set passes through `table` to reject unsorted or repeated ids.
         retired_nodes: table(retired.collect(), "retired_nodes", |node| Ok((node, ())))?

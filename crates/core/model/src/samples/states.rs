@@ -137,6 +137,7 @@ pub(crate) fn rich_state() -> State {
         spec_settled: Revision(0),
         longest_lease: LeaseBound::default(),
         long_leases: BTreeMap::new(),
+        stranded: BTreeSet::new(),
         nodes: BTreeMap::from([(NodeId(1), incarnation)]),
         retired_nodes: BTreeSet::from([NodeId(9), NodeId(10)]),
         retired_names: BTreeMap::new(),
@@ -195,6 +196,7 @@ pub(crate) fn state_with_redis() -> State {
         since: at(100),
         mode: RedisMode::Paired,
         permit: Duration::from_millis(1_600),
+        barrier: None,
     };
 
     let switch = RedisSwitch {

@@ -1,7 +1,15 @@
 //! Samples of the settings for the traffic between hosts.
 
-use super::spec;
-use crate::Command;
+use super::{spec, state_with_redis};
+use crate::{Command, Format, State};
+
+pub(crate) fn state() -> State {
+    State {
+        format: Format(20),
+        stranded: ["192.0.2.77:80".to_owned()].into(),
+        ..state_with_redis()
+    }
+}
 
 pub(crate) fn commands() -> [(&'static str, Command); 2] {
     let mut encrypted = spec();

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-const DEFAULT_TIMEOUT: HumanDuration = HumanDuration(Duration::from_secs(5));
+/// It exceeds the time in which the cluster replaces a hung primary.
+const DEFAULT_TIMEOUT: HumanDuration = HumanDuration(Duration::from_secs(10));
 
 /// The Redis that the upstreams share. They reach it through the endpoint on their own host.
 ///
@@ -33,6 +34,26 @@ pub struct RedisSpec {
     /// but a logout on another host goes unnoticed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serve_stale: Option<HumanDuration>,
+    /// Whether a write waits for the replica of the managed Redis.
+    #[serde(skip_serializing_if = "RedisReplication::is_synchronous")]
+    pub replication: RedisReplication,
+}
+
+/// When the endpoint acknowledges a write to the managed Redis.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum RedisReplication {
+    /// When every server that could take over has the write. That takes one round trip between the sites.
+    #[default]
+    Synchronous,
+    /// When the primary has the write. A failover can lose the last writes. For caches and very distant sites.
+    Asynchronous,
+}
+
+impl RedisReplication {
+    pub fn is_synchronous(&self) -> bool {
+        *self == Self::Synchronous
+    }
 }
 
 /// The Sentinels that manage an external Redis.
@@ -63,6 +84,7 @@ impl Default for RedisSpec {
             servers: Vec::new(),
             timeout: DEFAULT_TIMEOUT,
             serve_stale: None,
+            replication: RedisReplication::default(),
         }
     }
 }

@@ -233,8 +233,7 @@ impl<'a> Deployment<'a> {
             && !has_data
             && let Some(finding) = validate::clear_text(self.spec).first()
         {
-            let file = shell_path(&self.folder.spec_file());
-            return Err(CliError::Refused(format!("{file}: {finding}")));
+            return Err(CliError::Refused(format!("cluster.toml: {finding}")));
         }
 
         let options = PlanOptions {

@@ -153,6 +153,8 @@ fn state() -> v1::State {
         token: TOKEN,
         since_ms,
         paired: true,
+        synchronous: true,
+        synchronous_pending: false,
     };
 
     let change = v1::RedisMove {

@@ -18,10 +18,11 @@ use super::wire::{
 use std::time::Duration;
 use twinsite_cluster_tasks::ReportAck;
 use twinsite_controller::report::CertificateFault;
-use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX};
 use twinsite_controller::report::{
-    RedisAccess, RedisAccessFailure, RedisCondition, RedisMemory, RedisProgress,
+    BarrierView, DeputyWord, RedisAccess, RedisAccessFailure, RedisCondition, RedisMemory,
+    RedisProgress,
 };
+use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX};
 use twinsite_controller::{
     Alarm, AnnouncedView, CertificateView, EndpointView, FloatingIpView, HealthDigest, LoadView,
     MediaView, NodeReport, OutsideView, ProviderDigest, ProviderView, QuorumGap, RedisRole,
@@ -252,6 +253,13 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
         endpoint_silent: view.endpoint_silent,
         server_version: view.server_version,
         access: access.collect(),
+        supports_barrier: view.supports_barrier,
+        barrier: view.barrier.map(|barrier| pb::ReportedBarrier {
+            version: barrier.version.0,
+            stalled: barrier.stalled.iter().map(|node| node.0).collect(),
+            has_caught_up: barrier.has_caught_up,
+            went_alone: barrier.word.map(|word| word == DeputyWord::WentAlone),
+        }),
     }
 }
 
@@ -314,6 +322,29 @@ fn redis(message: pb::ReportedRedis) -> RedisView {
         endpoint_silent: message.endpoint_silent,
         server_version: bounded(&message.server_version),
         access: access.collect(),
+        supports_barrier: message.supports_barrier,
+        barrier: message.barrier.map(barrier),
+    }
+}
+
+fn barrier(message: pb::ReportedBarrier) -> BarrierView {
+    let word = |went_alone| {
+        if went_alone {
+            DeputyWord::WentAlone
+        } else {
+            DeputyWord::Waited
+        }
+    };
+    BarrierView {
+        version: Revision(message.version),
+        stalled: message
+            .stalled
+            .into_iter()
+            .take(LIST_MAX)
+            .map(NodeId)
+            .collect(),
+        has_caught_up: message.has_caught_up,
+        word: message.went_alone.map(word),
     }
 }
 

@@ -72,6 +72,11 @@ pub(super) fn permit_to_pb(grant: PermitGrant) -> pb::GetRedisPermitResponse {
         token: Some(token_to_pb(grant.token)),
         server: grant.server.to_string(),
         duration_nanos: nanos(grant.duration),
+        barrier: grant.barrier.map(|terms| pb::PermitBarrier {
+            version: terms.version,
+            replicas: terms.replicas.iter().map(ToString::to_string).collect(),
+            has_all_writes: terms.has_all_writes,
+        }),
     }
 }
 
@@ -82,14 +87,27 @@ pub(super) fn permit(
         return Ok(None);
     };
 
-    let server = message
-        .server
-        .parse()
-        .map_err(|_| MalformedMessage("not the address of a server"))?;
+    let address = |text: &String| {
+        text.parse()
+            .map_err(|_| MalformedMessage("not the address of a server"))
+    };
+    let terms = |terms: &pb::PermitBarrier| {
+        Ok(twinsite_model::BarrierTerms {
+            version: terms.version,
+            replicas: terms
+                .replicas
+                .iter()
+                .map(address)
+                .collect::<Result<_, _>>()?,
+            has_all_writes: terms.has_all_writes,
+        })
+    };
+
     Ok(Some(PermitGrant {
-        server,
+        server: address(&message.server)?,
         token,
         duration: Duration::from_nanos(message.duration_nanos),
+        barrier: message.barrier.as_ref().map(terms).transpose()?,
     }))
 }
 

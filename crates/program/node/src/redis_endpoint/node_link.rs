@@ -76,12 +76,17 @@ async fn send(
     mut stopped: watch::Receiver<Option<PrimaryToken>>,
 ) -> io::Result<()> {
     let mut ticks = tokio::time::interval(REPORT_INTERVAL);
+    let mut stalls = endpoint.stalls();
     let mut unconfirmed = None;
     loop {
         let message = tokio::select! {
             biased;
             Ok(()) = stopped.changed() => {
                 unconfirmed = *stopped.borrow();
+                continue;
+            }
+            Ok(()) = stalls.changed() => {
+                ticks.reset_immediately();
                 continue;
             }
             // The servers swap roles after this confirmation, so the replies come first.
@@ -92,6 +97,7 @@ async fn send(
             _ = ticks.tick() => RedisEndpointMessage {
                 counts: Some(endpoint.counts()),
                 uses_transit: router.uses_transit(),
+                stall: Some(stalls.borrow().clone()),
                 ..RedisEndpointMessage::default()
             },
         };

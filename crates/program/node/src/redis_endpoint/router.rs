@@ -3,7 +3,7 @@
 use crate::peer::PeerClient;
 use crate::peer::transit_links::MemberSecurer;
 use crate::tasks::{redis_credentials, redis_server};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use tokio::sync::watch;
 use twinsite_cluster_tasks::{
     HeldPermit, PermitClient, PermitGrant, PermitHolder, RedisRouteUpdate,
 };
-use twinsite_model::NodeId;
+use twinsite_model::{BarrierTerms, NodeId};
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::live_credentials::LiveCredentials;
 use twinsite_node_config::redis_settings::{EndpointSettings, PrimarySource};
-use twinsite_redis_endpoint::{Permit, RedisEndpoint, Route};
+use twinsite_redis_endpoint::{BarrierRoute, Permit, RedisEndpoint, Route};
 use twinsite_rooms::{
     RedisConfigError, RedisCredentials, RedisServer, SecretSource, primary_by_sentinels,
 };
@@ -30,7 +30,7 @@ pub(super) struct Router {
     loaded: HostConfig,
     settings: RefCell<EndpointSettings>,
     route: watch::Sender<Route>,
-    holder: Cell<PermitHolder>,
+    holder: RefCell<PermitHolder>,
     /// URL of the server that the Sentinels named last.
     named_by_sentinels: RefCell<Option<String>>,
     /// `None` if this process has no certificate.
@@ -48,7 +48,7 @@ impl Router {
         let (peers, credentials) = member.unzip();
         let securer = credentials.map(|it| MemberSecurer::new(&loaded, it));
         let route = watch::Sender::new(first_route(&loaded, &settings.source)?);
-        let holder = Cell::default();
+        let holder = RefCell::default();
         let named_by_sentinels = RefCell::default();
         let router = Self {
             loaded,
@@ -232,7 +232,7 @@ impl Router {
 
     /// Whether an update ends the present permit.
     pub(super) fn is_revoked_by(&self, route_update: &RedisRouteUpdate) -> bool {
-        let mut holder = self.holder.get();
+        let mut holder = self.holder.borrow().clone();
         let had_permit = holder.permit().is_some();
         holder.apply(route_update);
         had_permit && holder.permit().is_none()
@@ -243,24 +243,45 @@ impl Router {
     }
 
     /// Returns the route for a permit. A renewal keeps the server, and with it the open connection.
-    fn route_of(&self, permit: HeldPermit, before: Option<HeldPermit>) -> Option<Route> {
+    fn route_of(&self, permit: HeldPermit, before: Option<&HeldPermit>) -> Option<Route> {
         let server = match &*self.route.borrow() {
             Route::To { server, .. }
                 if before.is_some_and(|before| before.server == permit.server) =>
             {
                 Arc::clone(server)
             }
-            // Without a certificate, the connection could only be clear text.
-            _ if self.securer.is_none() && self.needs_transit(permit.server) => return None,
-            _ => Arc::new(redis_server(&self.loaded.node, permit.server)?),
+            _ => self.managed_server(permit.server)?,
         };
+        let barrier = match permit.barrier {
+            Some(terms) => Some(self.barrier_route(&terms)?),
+            None => None,
+        };
+
         Some(Route::To {
             server,
             under: Some(Permit {
                 token: permit.token,
                 until: permit.until,
+                barrier,
             }),
         })
+    }
+
+    fn barrier_route(&self, terms: &BarrierTerms) -> Option<BarrierRoute> {
+        let replica = |at: &SocketAddr| Some((*at, self.managed_server(*at)?));
+        Some(BarrierRoute {
+            version: terms.version,
+            replicas: terms.replicas.iter().map(replica).collect::<Option<_>>()?,
+            has_all_writes: terms.has_all_writes,
+        })
+    }
+
+    fn managed_server(&self, at: SocketAddr) -> Option<Arc<RedisServer>> {
+        // Without a certificate, the connection could only be clear text.
+        if self.securer.is_none() && self.needs_transit(at) {
+            return None;
+        }
+        redis_server(&self.loaded.node, at).map(Arc::new)
     }
 }
 
@@ -279,7 +300,7 @@ impl PermitClient for Router {
     }
 
     fn permit(&self) -> Option<HeldPermit> {
-        self.holder.get().permit()
+        self.holder.borrow().permit()
     }
 
     async fn request(&self, node: NodeId, timeout: Duration) -> Option<PermitGrant> {
@@ -291,13 +312,12 @@ impl PermitClient for Router {
     }
 
     fn apply(&self, route_update: &RedisRouteUpdate) {
-        let mut holder = self.holder.get();
-        holder.apply(route_update);
-        let before = self.holder.replace(holder).permit();
-        if self.is_managed() && holder.permit() != before {
-            let route = holder
-                .permit()
-                .and_then(|permit| self.route_of(permit, before));
+        let before = self.permit();
+        self.holder.borrow_mut().apply(route_update);
+
+        let permit = self.permit();
+        if self.is_managed() && permit != before {
+            let route = permit.and_then(|permit| self.route_of(permit, before.as_ref()));
             self.route.send_replace(
                 route.unwrap_or_else(|| nowhere("the primary Redis is being selected")),
             );

@@ -111,7 +111,7 @@ impl NodeHooks for NodeComponents {
     fn configure(&mut self, spec: &ClusterSpec) {
         self.shared.node.peers.update(spec);
         if let Some(transit) = &self.shared.transit {
-            transit.configure(spec, self.shared.node.raft.state().format);
+            transit.configure(spec, &self.shared.node.raft.state());
         }
         if let Some(host) = &self.shared.relay {
             host.configure(spec);
@@ -145,10 +145,10 @@ impl NodeHooks for NodeComponents {
             self.media.moved(state);
         }
 
-        if before.format != state.format
+        if (before.format, &before.stranded) != (state.format, &state.stranded)
             && let (Some(transit), Some(spec)) = (&self.shared.transit, &state.spec)
         {
-            transit.configure(spec, state.format);
+            transit.configure(spec, state);
         }
     }
 

@@ -26,7 +26,7 @@ use twinsite_connector::transit::{self, Link, TLS_PROTOCOL};
 use twinsite_consensus::grpc::CertificateClock;
 use twinsite_membership::{CheckedStream, credential};
 use twinsite_model::transit::{TransitPlan, is_supported};
-use twinsite_model::{ClusterName, ClusterSpec, Format, NodeId, Principal};
+use twinsite_model::{ClusterName, ClusterSpec, NodeId, Principal, State};
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::identity::{TlsCredentials, caller};
 use twinsite_node_config::live_credentials::LiveCredentials;
@@ -86,9 +86,9 @@ impl HostTransit {
     }
 
     /// Applies the agreed specification to new connections.
-    pub(super) fn configure(&self, spec: &ClusterSpec, format: Format) {
-        let mut plan = TransitPlan::of(spec, self.0.me);
-        if !is_supported(format) {
+    pub(super) fn configure(&self, spec: &ClusterSpec, state: &State) {
+        let mut plan = TransitPlan::of(spec, self.0.me).with_stranded(&state.stranded);
+        if !is_supported(state.format) {
             plan = plan.with_direct_connections();
         }
 
@@ -157,6 +157,10 @@ impl HostTransit {
         settings.alpn_protocols = vec![TLS_PROTOCOL.to_vec()];
         *known = Some((current, Arc::clone(&config)));
         Ok(config)
+    }
+
+    pub(super) fn connection_count(&self) -> usize {
+        self.0.connections.len()
     }
 
     /// Completes when the last connection has ended. After a reload, the former process waits for that.

@@ -32,12 +32,12 @@ const SPARE_AGE_MAX: Duration = Duration::from_secs(20);
 /// Keeps a burst within the node's limit of handshakes for one source.
 static HANDSHAKES: Semaphore = Semaphore::const_new(200);
 
-/// What a caller does while the node restarts.
+/// A caller's behaviour while the node restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Patience {
     /// A request waits, because its room is at that target.
     Waits,
-    /// A probe gives up, and says nothing about the target.
+    /// A probe gives up. Its failure does not count against the target.
     GivesUp,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct TransitClient {
     nodes: Arc<Mutex<BTreeMap<NodeId, NodeLinks>>>,
 }
 
-/// What a client has and knows of one node.
+/// A client's spare links to one node, and the result of its last attempt.
 #[derive(Default)]
 struct NodeLinks {
     /// Links without a request yet, the oldest first. With one, a connection takes one round trip, as a
@@ -86,6 +86,11 @@ impl TransitClient {
         purpose: Purpose,
         timeout: Duration,
     ) -> Result<Link, ConnectError> {
+        if route.transit.nodes.is_empty() {
+            let why = "its host has no node any more, and it must not get clear text";
+            return Err(io::Error::new(ErrorKind::PermissionDenied, why).into());
+        }
+
         let request = Request {
             purpose,
             address: route.address.clone(),
@@ -99,6 +104,7 @@ impl TransitClient {
             if shortage != Some(LocalShortage::Transit) || !may_wait {
                 let mut link = attempt?;
                 link.is_same_host = route.transit.is_same_host;
+                link.leads_to_target = true;
                 return Ok(link);
             }
             sleep(RETRY_PAUSE).await;
@@ -266,7 +272,7 @@ impl fmt::Debug for TransitClient {
     }
 }
 
-/// The caller sends nothing more before the reply. So a request that fails here may be repeated.
+/// The target has received no data before the reply, so a failed exchange may be repeated.
 async fn exchange(link: &mut Link, request: &Request) -> io::Result<Reply> {
     link.write_all(&request.encode()).await?;
     link.flush().await?;

@@ -1,7 +1,7 @@
-//! A connection between two nodes, whatever the type of its TLS.
+//! A connection between two nodes. The node provides its TLS.
 
 use std::fmt;
-use std::io::{self, IoSlice};
+use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -9,14 +9,16 @@ use tokio::net::TcpStream;
 
 /// An authenticated and encrypted connection between two nodes. Written bytes need a flush.
 pub struct Link {
-    secured: Box<dyn Secured>,
+    pub(super) secured: Box<dyn Secured>,
     /// Whether the target runs on the other node's host.
     pub(crate) is_same_host: bool,
+    /// Whether this is the caller's end of a carried connection.
+    pub(super) leads_to_target: bool,
 }
 
 type Io = dyn crate::Io;
 
-trait Secured: Send {
+pub(super) trait Secured: Send {
     fn io(&mut self) -> Pin<&mut Io>;
     fn tcp(&self) -> &TcpStream;
 }
@@ -37,6 +39,7 @@ impl Link {
         Self {
             secured: Box::new((stream, tcp)),
             is_same_host: false,
+            leads_to_target: false,
         }
     }
 
@@ -57,7 +60,15 @@ impl AsyncRead for Link {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.secured.io().poll_read(context, into)
+        let leads_to_target = self.leads_to_target;
+        let read = self.secured.io().poll_read(context, into);
+
+        // The node omits TLS's closing message if the target has reset the connection, or if the node
+        // has crashed. Callers would take that for a complete end, as many TLS servers end this way.
+        read.map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof if leads_to_target => ErrorKind::ConnectionReset.into(),
+            _ => error,
+        })
     }
 }
 

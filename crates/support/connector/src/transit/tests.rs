@@ -8,6 +8,8 @@ use futures_util::FutureExt;
 use proptest::prelude::*;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};
@@ -115,6 +117,46 @@ async fn a_reset_of_the_caller_reaches_the_target_as_a_reset() {
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
 }
 
+/// A stream of TLS that ends without its closing message.
+struct Truncated(TcpStream);
+
+impl tokio::io::AsyncRead for Truncated {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        _: &mut tokio::io::ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Poll::Ready(Err(ErrorKind::UnexpectedEof.into()))
+    }
+}
+
+#[tokio::test]
+async fn a_link_without_a_closing_message_is_a_reset_for_the_caller() {
+    let (target, route) = target_behind_node().await;
+    let stream = TcpStream::connect(target.local_addr().unwrap())
+        .await
+        .unwrap();
+    let stream = tokio::io::join(Truncated(stream), tokio::io::sink());
+
+    let mut near = connect(&route, SOON).await.unwrap();
+    near.secured = Link::new(stream, |it| &it.reader().0).secured;
+    assert_eq!(
+        near.read_u8().await.unwrap_err().kind(),
+        ErrorKind::ConnectionReset
+    );
+}
+
+#[tokio::test]
+async fn a_stranded_target_gets_no_connection() {
+    let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let route = route(&[], target.local_addr().unwrap());
+    assert_eq!(
+        kind_of(connect(&route, SOON).await),
+        ErrorKind::PermissionDenied
+    );
+    assert!(target.accept().now_or_never().is_none());
+}
+
 #[tokio::test]
 async fn the_caller_learns_of_a_dead_and_of_a_foreign_target() {
     let (target, mut route) = target_behind_node().await;
@@ -190,13 +232,24 @@ async fn any_node_of_the_site_carries_the_connection() {
     connect(&route, SOON).await.unwrap();
 }
 
+fn requests() -> Vec<Vec<u8>> {
+    let examples = [
+        (Purpose::Requests, "192.0.2.1:80"),
+        (Purpose::Probe, "[2001:db8::1]:6380"),
+        (Purpose::Tunnel, "db.example.org:5432"),
+    ];
+    let encode = |(purpose, address): (_, &str)| {
+        let address = address.to_owned();
+        Request { purpose, address }.encode()
+    };
+    examples.map(encode).into()
+}
+
 proptest! {
+    #![proptest_config(twinsite_fuzz::config())]
+
     #[test]
-    fn fuzz_a_request_is_read_exactly_or_refused(
-        head in prop::array::uniform3(0_u8..4),
-        rest in prop::collection::vec(any::<u8>(), 0..300),
-    ) {
-        let bytes = [&head[..], &rest].concat();
+    fn fuzz_a_request_is_read_exactly_or_refused(bytes in twinsite_fuzz::mutated(requests())) {
         let mut unread = bytes.as_slice();
         if let Ok(request) = Request::read(&mut unread).now_or_never().unwrap() {
             prop_assert_eq!([request.encode(), unread.to_vec()].concat(), bytes);

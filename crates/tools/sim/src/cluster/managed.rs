@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_cluster_tasks::{PeerRpc, PermitIssuer};
-use twinsite_model::spec::RedisServerSpec;
+use twinsite_model::spec::{RedisReplication, RedisServerSpec};
 use twinsite_model::{ClusterSpec, NodeId, RedisMode, State};
 
 /// Parameters of the servers and clients.
@@ -66,7 +66,8 @@ pub(super) struct SimManagedRedis {
 }
 
 /// Adds Redis servers for two nodes to the specification, one per site.
-pub(super) fn specify(spec: &mut ClusterSpec) {
+pub(super) fn specify(spec: &mut ClusterSpec, replication: RedisReplication) {
+    spec.redis.replication = replication;
     let beside = [0, spec.nodes.len() / 2].map(|place| &spec.nodes[place]);
     let servers = beside.map(|node| RedisServerSpec {
         node: node.name.clone(),
@@ -194,7 +195,7 @@ impl SimManagedRedis {
         }
     }
 
-    pub(super) fn freeze(&self, place: usize, which: ManagedRedisFault, frozen: bool) {
+    pub(crate) fn freeze(&self, place: usize, which: ManagedRedisFault, frozen: bool) {
         let Some(host) = &self.hosts[place] else {
             return;
         };
@@ -213,7 +214,7 @@ impl SimManagedRedis {
     }
 
     /// Accesses the host's server, if it has one.
-    pub(super) fn with_server(&self, place: usize, work: impl FnOnce(&mut Server)) {
+    pub(crate) fn with_server(&self, place: usize, work: impl FnOnce(&mut Server)) {
         if let Some(at) = self.hosts[place].as_ref().and_then(|host| host.server) {
             self.servers.with(at, work);
         }
@@ -267,7 +268,7 @@ impl SimManagedRedis {
         for done in acknowledged {
             let is_excused = |host: &Host| host.node == done.by && now < host.excused;
             if !self.hosts.iter().flatten().any(is_excused) {
-                self.kept.acknowledge(&done, now, oracle);
+                self.kept.acknowledge(&done, &self.servers, now, oracle);
             }
         }
 

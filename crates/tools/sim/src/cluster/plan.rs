@@ -16,6 +16,7 @@ use crate::random::random_subset;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use twinsite_model::spec::RedisReplication;
 use twinsite_model::spec::{
     AnnounceMode, Failback, HumanDuration, ProviderKind, RouteSpec, ServerName, SessionStoreKind,
     from_json,
@@ -172,12 +173,19 @@ impl Plan {
         }
 
         let mut fault_random = fastrand::Rng::with_seed(random.get_seed().rotate_left(7));
-        let managed = (fault_random.u32(..3) == 0 && manages).then(|| ManagedPlan {
+        let mut managed = (fault_random.u32(..3) == 0 && manages).then(|| ManagedPlan {
             lag_max: Duration::from_millis(fault_random.u64(5..=800)),
             write_every: Duration::from_millis(fault_random.u64(5..=60)),
         });
-        if managed.is_some() {
-            specify(&mut spec);
+        if let Some(managed) = &mut managed {
+            // A healthy replica must stay well within the time after which a barrier gives it up.
+            if managed.write_every.as_millis() % 4 == 0 {
+                specify(&mut spec, RedisReplication::Asynchronous);
+            } else {
+                specify(&mut spec, RedisReplication::Synchronous);
+                managed.lag_max /= 4;
+            }
+
             let several = random_subset(ManagedRedisFault::ALL, || fault_random.bool()).into_iter();
             fault_kinds.extend(several.map(ClusterFault::Managed));
         }
@@ -378,6 +386,10 @@ impl Plan {
             }
         };
         if let Some(impairment) = RedisImpairment::exposing(mistake) {
+            // A barrier removes a lagging replica by another rule.
+            if impairment == RedisImpairment::ReplicaLags {
+                Arc::make_mut(&mut plan.spec).redis.replication = RedisReplication::Asynchronous;
+            }
             impairment.make_lasting(&mut plan);
             return plan.without_random_failures();
         }
@@ -685,11 +697,11 @@ impl Plan {
 
     /// Adds a managed Redis whose replica is several writes behind.
     pub(super) fn with_managed_redis(mut self) -> Self {
-        specify(Arc::make_mut(&mut self.spec));
+        specify(Arc::make_mut(&mut self.spec), RedisReplication::Synchronous);
         let ms = Duration::from_millis;
         Self {
             managed: Some(ManagedPlan {
-                lag_max: ms(800),
+                lag_max: ms(200),
                 write_every: ms(60),
             }),
             ..self

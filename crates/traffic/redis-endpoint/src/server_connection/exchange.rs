@@ -20,7 +20,7 @@ use tokio::io::AsyncWrite;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::io::poll_read_buf;
-use twinsite_model::BootTime;
+use twinsite_model::{BootTime, PrimaryToken};
 use twinsite_rooms::{DEAD_PEER_TIMEOUT, RedisStream, StoreDownReason, reset_on_close};
 
 /// Size of one read.
@@ -32,7 +32,7 @@ pub(super) struct Exchange<'a> {
     routes: watch::Receiver<Route>,
     route: ConnectedRoute,
     clock: fn() -> BootTime,
-    /// Time since which the server has owed a reply without sending any data.
+    /// Time since which the server has owed a reply without any progress.
     silent_since: Instant,
     /// Whether the silence has exceeded the response timeout. Further commands then stay unsent, so
     /// that the next server can execute them.
@@ -44,6 +44,8 @@ pub(super) struct Exchange<'a> {
     out: BytesMut,
     /// Whether all written data has been flushed.
     is_flushed: bool,
+    /// Whether the last write found the socket full.
+    was_full: bool,
     input: BytesMut,
     scanner: Scanner,
 }
@@ -69,6 +71,7 @@ impl<'a> Exchange<'a> {
             holds_replies: false,
             out: BytesMut::new(),
             is_flushed: true,
+            was_full: false,
             input: BytesMut::new(),
             scanner: Scanner::of_answers(),
         }
@@ -117,6 +120,7 @@ impl<'a> Exchange<'a> {
 
     /// Fails if the route has left this server, and no reply is worth waiting for.
     fn follow_route(&mut self) -> Result<(), ServerDisconnect> {
+        self.connection.shared.barrier.follow_route();
         if self.routes.has_changed().unwrap_or(false) {
             self.route
                 .follow(&self.routes.borrow_and_update(), (self.clock)());
@@ -133,15 +137,19 @@ impl<'a> Exchange<'a> {
             }
         };
 
-        if is_needed {
+        if is_needed && !queue.has_recalled() {
             Ok(())
         } else {
             Err(ServerDisconnect::RouteChanged)
         }
     }
 
+    fn token(&self) -> Option<PrimaryToken> {
+        self.route.permit().map(|permit| permit.token)
+    }
+
     /// The reply to a blocked command always counts. Its element has left the list, and would
-    /// otherwise be lost.
+    /// otherwise be lost. A barrier still holds it until the next primary is known to have that change.
     fn accepts_replies(&self) -> bool {
         self.route.accepts_replies(self.clock) || self.connection.queue.borrow().is_blocked()
     }
@@ -215,10 +223,17 @@ impl<'a> Exchange<'a> {
             }
 
             let Poll::Ready(written) = Pin::new(&mut *self.stream).poll_write(cx, &self.out) else {
+                self.was_full = true;
                 return Ok(());
             };
             self.out.advance(transferred(written)?);
             self.is_flushed = false;
+
+            // The server has made room, so a large value is moving, however slowly.
+            if std::mem::take(&mut self.was_full) {
+                self.silent_since = Instant::now();
+                self.connection.queue.borrow_mut().progressed_at = Some(self.silent_since);
+            }
         }
 
         // TLS buffers the last record until it is flushed.
@@ -261,12 +276,18 @@ impl<'a> Exchange<'a> {
             return Ok(());
         }
 
+        let handled = self.handle_replies();
+        self.connection.shared.barrier.release();
+        handled
+    }
+
+    fn handle_replies(&mut self) -> Result<(), ServerDisconnect> {
         if !self.is_refused {
             self.deliver_replies()?;
         }
 
         // The retry uses a new connection, because the server's name may lead elsewhere by now.
-        if self.is_refused && self.connection.requeue_refused(&self.input) {
+        if self.is_refused && self.connection.requeue_refused(&self.input, self.token()) {
             return Err(ServerDisconnect::Refused(error_code(&self.input)));
         }
         Ok(())
@@ -276,6 +297,7 @@ impl<'a> Exchange<'a> {
     /// one request are delivered together.
     fn deliver_replies(&mut self) -> Result<(), ServerDisconnect> {
         let connection = self.connection;
+        let token = self.token();
         let mut end = 0;
         let mut commands = 0;
 
@@ -299,7 +321,7 @@ impl<'a> Exchange<'a> {
             // Without an awaited request the count is zero, and the delivery fails as a protocol
             // error.
             if commands >= connection.awaited_reply_count() {
-                connection.deliver_to_awaited_request(&self.input[..end], commands)?;
+                connection.deliver_to_awaited_request(&self.input[..end], commands, token)?;
                 self.input.advance(end);
                 end = 0;
                 commands = 0;
@@ -308,14 +330,17 @@ impl<'a> Exchange<'a> {
 
         // The replies before an incomplete or a bad reply are valid.
         if commands > 0 {
-            connection.deliver_to_awaited_request(&self.input[..end], commands)?;
+            connection.deliver_to_awaited_request(&self.input[..end], commands, token)?;
             self.input.advance(end);
         }
 
         if self.input.len() > ANSWER_BYTES_MAX && !self.is_refused {
             // Fail the command, because a retry would get an equally large reply.
-            connection
-                .deliver_to_awaited_request(b"-ERR twinsite: the answer is too large\r\n", 1)?;
+            connection.deliver_to_awaited_request(
+                b"-ERR twinsite: the answer is too large\r\n",
+                1,
+                token,
+            )?;
             return Err(ServerDisconnect::Failed(StoreDownReason::Protocol));
         }
 

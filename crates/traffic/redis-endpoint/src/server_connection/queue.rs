@@ -33,6 +33,10 @@ pub(super) struct Queue {
     watch: Option<Watch>,
     /// The server of the current connection.
     pub(super) server: ServerTag,
+    /// The last time at which the server took more of a backlog. Timeouts count from then.
+    pub(super) progressed_at: Option<Instant>,
+    /// Writes that must be repeated before the sent requests, oldest first.
+    recalled: VecDeque<Request>,
 }
 
 /// What the next unsent request needs because of a watch.
@@ -196,6 +200,47 @@ impl Queue {
         }
     }
 
+    /// Like [`Self::answered`], but returns these commands instead of answering them. Returns `None`
+    /// for a reply that no client sees.
+    pub(super) fn take_answered(&mut self, answers: &[u8], commands: usize) -> Option<Request> {
+        let request = self.requests.front_mut()?;
+        if request.takes_hidden_reply(answers) {
+            return None;
+        }
+
+        self.commands -= commands;
+        let answered = if commands < request.commands {
+            request.split_to(commands)
+        } else {
+            self.sent -= 1;
+            self.requests.pop_front()?
+        };
+        self.bytes -= answered.message.len();
+        Some(answered)
+    }
+
+    /// Puts an answered write back at the front. While other requests are under way, it waits for
+    /// the end of their connection.
+    pub(super) fn recall(&mut self, mut write: Request) {
+        write.may_have_run = true;
+        if self.is_awaiting() {
+            self.recalled.push_front(write.rest());
+        } else {
+            let write = write.rest();
+            self.bytes += write.message.len();
+            self.commands += write.commands;
+            self.requests.push_front(write);
+        }
+
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    pub(super) fn has_recalled(&self) -> bool {
+        !self.recalled.is_empty()
+    }
+
     /// Removes the sent requests, oldest first.
     fn take_sent(&mut self) -> Vec<Request> {
         // The outbox may hold replies back for the rest of their batch, which is now delayed.
@@ -228,6 +273,9 @@ impl Queue {
         for mut request in repeated.into_iter().rev() {
             request.may_have_run = true;
             self.requests.push_front(request.rest());
+        }
+        while let Some(write) = self.recalled.pop_back() {
+            self.requests.push_front(write);
         }
 
         if let Some(watch) = self.watch.take() {
@@ -326,14 +374,13 @@ impl Queue {
         }
     }
 
-    /// Returns the arrival time of the oldest unsent command, if its timeout runs.
+    /// Returns the time from which the timeout of the oldest unsent command counts, if it runs.
     pub(super) fn oldest_unsent(&self) -> Option<Instant> {
         if self.is_blocked() {
             return None;
         }
-        self.requests
-            .get(self.sent)
-            .map(|request| request.received_at)
+        let received_at = self.requests.get(self.sent)?.received_at;
+        Some(received_at).max(self.progressed_at)
     }
 
     /// Removes the unsent requests that have waited for `timeout`. A sent request can only time out
@@ -442,8 +489,9 @@ mod tests {
                 .requeue_refused(&replies[..replies.len() - 1])
                 .is_none()
         );
-        for (request, outcome) in queue.requeue_refused(replies).unwrap() {
-            request.finish(&outcome);
+        for (mut request, outcome) in queue.requeue_refused(replies).unwrap() {
+            let replies = request.visible_replies(&outcome);
+            request.finish(&replies);
         }
 
         assert_eq!(gathered(&mut queue), [INCR, INCR, GET].concat());

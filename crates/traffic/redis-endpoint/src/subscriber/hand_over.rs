@@ -5,9 +5,9 @@
 //! *marker*: a message on a channel of its own. The client gets the former server's messages before
 //! the marker, and the next server's messages after it.
 
-use super::link::{Link, ServerReply, parse};
 use super::{SubscriberState, Until};
-use crate::frame::{Protocol, command};
+use crate::frame::{CommandArguments, Protocol, command};
+use crate::link::{Link, ServerReply, marker_channel, parse};
 use crate::request::Request;
 use crate::route::Route;
 use std::cell::RefCell;
@@ -17,8 +17,6 @@ use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 use twinsite_rooms::{RedisServer, StoreDownReason};
 
-/// The beginning of each marker's channel. No client gets such a message.
-pub(super) const MARKER_PREFIX: &str = "__twinsite__:marker:";
 /// Pause between two questions to a replica that is not linked yet.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -30,7 +28,7 @@ impl SubscriberState {
         former: &mut Link,
         next: &mut Link,
     ) -> Result<(), StoreDownReason> {
-        let marker = format!("{MARKER_PREFIX}{:032x}", fastrand::u128(..));
+        let marker = marker_channel();
         let marker = marker.as_bytes();
         let subscribe = command([b"SUBSCRIBE", marker].into_iter());
         former.send(&self.outgoing.take());
@@ -62,6 +60,16 @@ async fn skip(link: &mut Link, until: Until<'_>) -> Result<(), StoreDownReason> 
     }
 }
 
+/// Which of the next primary's messages the former one sends too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Continuity {
+    None,
+    /// All but the notifications of expired keys, which Redis does not replicate.
+    WithoutExpiries,
+    /// All, because the server sends no such notifications.
+    Complete,
+}
+
 /// Finds out whether the former primary has missed nothing. All subscribers share one question.
 #[derive(Default)]
 pub(crate) struct ReplicationCheck(RefCell<Option<SharedAnswer>>);
@@ -69,41 +77,65 @@ pub(crate) struct ReplicationCheck(RefCell<Option<SharedAnswer>>);
 struct SharedAnswer {
     former: String,
     next: Route,
-    is_continuous: Rc<OnceCell<bool>>,
+    continuity: Rc<OnceCell<Continuity>>,
 }
 
 impl ReplicationCheck {
-    pub(super) async fn is_continuous(
+    pub(super) async fn continuity(
         &self,
         former: &RedisServer,
         next: &Route,
         response_timeout: Duration,
-    ) -> bool {
+    ) -> Continuity {
         let is_this_change =
             |it: &SharedAnswer| it.former == former.to_string() && it.next.is_same_target(next);
         let shared = self.0.take().filter(is_this_change);
         let shared = shared.unwrap_or_else(|| SharedAnswer {
             former: former.to_string(),
             next: next.clone(),
-            is_continuous: Rc::default(),
+            continuity: Rc::default(),
         });
-        let answer = Rc::clone(&shared.is_continuous);
+        let answer = Rc::clone(&shared.continuity);
         self.0.replace(Some(shared));
 
         let ask = async {
             let asked = timeout(2 * response_timeout, ask_former(former, response_timeout));
-            matches!(asked.await, Ok(Ok(true)))
+            asked
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or(Continuity::None)
         };
         *answer.get_or_init(|| ask).await
     }
 }
 
-/// Whether a server has become a replica without a full synchronisation, which carries no messages.
 async fn ask_former(
     former: &RedisServer,
     response_timeout: Duration,
-) -> Result<bool, StoreDownReason> {
+) -> Result<Continuity, StoreDownReason> {
     let mut link = Link::open(former, response_timeout).await?;
+    if !has_missed_nothing(&mut link).await? {
+        return Ok(Continuity::None);
+    }
+
+    let question: [&[u8]; 3] = [b"CONFIG", b"GET", b"notify-keyspace-events"];
+    link.send(&command(question.into_iter()));
+    let reply = link.reply().await?;
+
+    // `x` stands for expired keys, and `A` for all usual events. An ACL may forbid the question.
+    let classes = CommandArguments::of(&reply)
+        .nth(1)
+        .filter(|_| reply[0] == b'*');
+    if classes.is_none_or(|classes| classes.contains(&b'x') || classes.contains(&b'A')) {
+        Ok(Continuity::WithoutExpiries)
+    } else {
+        Ok(Continuity::Complete)
+    }
+}
+
+/// Whether a server has become a replica without a full synchronisation, which carries no messages.
+async fn has_missed_nothing(link: &mut Link) -> Result<bool, StoreDownReason> {
     loop {
         link.send(&command([&b"INFO"[..], b"replication"].into_iter()));
         let reply = link.reply().await?;

@@ -6,6 +6,7 @@
 )]
 
 mod abandoned;
+mod barrier;
 mod planned;
 mod queries;
 mod relay;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::watch;
-use twinsite_model::{BootTime, PrimaryToken};
+use twinsite_model::{BarrierStall, BootTime, PrimaryToken};
 use twinsite_redis_endpoint::{Permit, RedisEndpointListener, RedisEndpointOptions, Route};
 use twinsite_rooms::RedisServer;
 use twinsite_test_support::time_limit;
@@ -46,6 +47,7 @@ fn now() -> BootTime {
 struct Endpoint {
     address: SocketAddr,
     route: watch::Sender<Route>,
+    stalls: watch::Receiver<BarrierStall>,
 }
 
 fn server_settings(redis: &Redis) -> Arc<RedisServer> {
@@ -71,9 +73,11 @@ impl Endpoint {
         let address = listener.local_addr().unwrap();
         let listen =
             || RedisEndpointListener::Tcp(tokio::net::TcpListener::from_std(listener).unwrap());
+        let (route, stalls) = Self::listening(options, route, listen);
         Self {
             address,
-            route: Self::listening(options, route, listen),
+            route,
+            stalls,
         }
     }
 
@@ -81,8 +85,9 @@ impl Endpoint {
         options: RedisEndpointOptions,
         route: Route,
         listen: impl FnOnce() -> RedisEndpointListener + Send + 'static,
-    ) -> watch::Sender<Route> {
+    ) -> (watch::Sender<Route>, watch::Receiver<BarrierStall>) {
         let (route, guided) = watch::channel(route);
+        let (started, stalls) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let runtime = Builder::new_current_thread()
                 .enable_all()
@@ -90,12 +95,13 @@ impl Endpoint {
                 .unwrap();
             runtime.block_on(async {
                 let cluster = "meet".parse().unwrap();
-                twinsite_redis_endpoint::RedisEndpoint::start(&cluster, guided, options)
-                    .serve(listen())
-                    .await;
+                let endpoint =
+                    twinsite_redis_endpoint::RedisEndpoint::start(&cluster, guided, options);
+                started.send(endpoint.stalls()).unwrap();
+                endpoint.serve(listen()).await;
             });
         });
-        route
+        (route, stalls.recv().unwrap())
     }
 
     fn before(redis: &Redis) -> Self {
@@ -407,6 +413,7 @@ fn answers_of_a_former_primary_do_not_count() {
     let permit = |epoch, left| Permit {
         token: PrimaryToken::new(1, epoch),
         until: now() + left,
+        barrier: None,
     };
     let long = Duration::from_secs(600);
     let to_old = server_settings(&old);
@@ -464,6 +471,7 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
     let under = Permit {
         token: PrimaryToken::new(1, 1),
         until: now() + Duration::from_secs(600),
+        barrier: None,
     };
     let managed = Endpoint::start(Route::To {
         server: server_settings(&new),

@@ -11,6 +11,7 @@ pub(crate) fn permitted(redis: &Redis, epoch: u64) -> Route {
     let permit = Permit {
         token: PrimaryToken::new(1, epoch),
         until: now() + 10 * SOON,
+        barrier: None,
     };
     Route::To {
         server: server_settings(redis),

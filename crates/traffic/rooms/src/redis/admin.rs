@@ -346,14 +346,18 @@ impl RedisAdmin {
 
     /// Promotes the server to primary. With `paired`, writes require a replica.
     pub async fn lead(&self, paired: bool) -> Result<(), StoreDownReason> {
-        // Ping every second, because an idle replica sends no acknowledgements and would not count.
-        self.set("repl-ping-replica-period", "1").await?;
+        self.ping_replicas().await?;
         self.set("min-replicas-max-lag", &LAG_MAX.to_string())
             .await?;
         self.set("min-replicas-to-write", if paired { "1" } else { "0" })
             .await?;
         self.abort_hand_over().await?;
         self.run_command(&["REPLICAOF", "NO", "ONE"]).await
+    }
+
+    /// Makes a primary ping its replicas every second. Their silence then shows a lost link.
+    async fn ping_replicas(&self) -> Result<(), StoreDownReason> {
+        self.set("repl-ping-replica-period", "1").await
     }
 
     /// Makes the server a replica of `other`. Data that `other` lacks is lost.
@@ -398,6 +402,9 @@ impl RedisAdmin {
 
     /// Configures the server for replication. All servers of a cluster share the same credentials.
     async fn configure_replication(&self, other: SocketAddr) -> Result<(), StoreDownReason> {
+        // A hand-over promotes a replica without a command of its own node.
+        self.ping_replicas().await?;
+
         // In a hand-over, the primary finds its replica by the address at which it reaches it.
         self.set("replica-announce-ip", &self.announced.ip().to_string())
             .await?;

@@ -26,6 +26,8 @@ use twinsite_model::transit::is_public;
 pub const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Idle time before each TCP keep-alive. A host that has restarted answers it with a reset.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Bytes that the kernel accepts beyond those that it has sent.
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
 /// A plain or TLS connection to a server.
 pub type RedisStream = Either<Socket, Box<TlsStream<Socket>>>;
@@ -40,13 +42,15 @@ pub fn reset_on_close(stream: &RedisStream) {
     drop(tcp_connection(socket).map(TcpStream::set_zero_linger));
 }
 
-/// Makes the kernel notice a lost host, also while a blocked command leaves the connection idle.
+/// Makes the kernel notice a lost host, also while a blocked command leaves the connection idle. A short
+/// backlog in the kernel lets the sender tell a slow link from a dead one.
 fn detect_dead_peer(stream: &TcpStream) -> std::io::Result<()> {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_INTERVAL)
         .with_interval(KEEPALIVE_INTERVAL);
     socket.set_tcp_keepalive(&keepalive)?;
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     socket.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT))
 }
 

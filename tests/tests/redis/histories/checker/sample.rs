@@ -1,11 +1,10 @@
 //! The checker's verdicts on small histories.
 
 use super::Command::{BlockingPop, Delete, Get, Increment, Pop, Push, Set};
-use super::{Call, Command, Duration, Loss, Outcome, check};
+use super::{Call, Command, Duration, Failover, Outcome, check};
 use std::ops::Range;
 
-const LOSS: Loss = Loss {
-    since: Duration::from_secs(10),
+const FAILOVER: Failover = Failover {
     revoked: Duration::from_secs(18),
     appointed: Duration::from_secs(20),
 };
@@ -29,10 +28,10 @@ fn unknown(seconds: Range<u64>, command: Command) -> Call {
 }
 
 /// Returns the replies that the checker accepts for a command that follows a history.
-fn accepted(history: &[Call], losses: &[Loss], command: Command) -> Vec<Option<u64>> {
+fn accepted(history: &[Call], failovers: &[Failover], command: Command) -> Vec<Option<u64>> {
     let is_accepted = |reply: &Option<u64>| {
         let history = [history, &[call(30..31, command, *reply)]].concat();
-        check(&history, losses).is_empty()
+        check(&history, failovers).is_empty()
     };
     [None]
         .into_iter()
@@ -70,13 +69,13 @@ fn an_abandoned_write_must_not_take_effect_later() {
 }
 
 #[test]
-fn a_doubled_increment_is_rejected_even_across_a_loss() {
+fn a_doubled_increment_is_rejected_even_across_a_failover() {
     assert_eq!(accepted(&[call(0..1, Increment, 1)], &[], Get), [Some(1)]);
     assert_eq!(
-        accepted(&[unknown(15..25, Increment)], &[LOSS], Get),
+        accepted(&[unknown(15..25, Increment)], &[FAILOVER], Get),
         [None, Some(1)]
     );
-    assert_eq!(check(&[call(15..25, Increment, 2)], &[LOSS]).len(), 1);
+    assert_eq!(check(&[call(15..25, Increment, 2)], &[FAILOVER]).len(), 1);
 }
 
 #[test]
@@ -99,40 +98,33 @@ fn a_lost_or_doubled_job_is_rejected() {
 }
 
 #[test]
-fn a_loss_outside_the_reported_interval_is_rejected() {
-    let before_and_within = [call(8..9, Set(1), None), call(11..12, Set(2), None)];
-    assert_eq!(
-        accepted(&before_and_within, &[LOSS], Get),
-        [Some(1), Some(2)]
-    );
-
-    let after = [call(21..22, Set(3), None)];
-    assert_eq!(accepted(&after, &[LOSS], Get), [Some(3)]);
+fn a_failover_undoes_no_acknowledged_write() {
+    let history = [call(8..9, Set(1), None), call(16..17, Set(2), None)];
+    assert_eq!(accepted(&history, &[FAILOVER], Get), [Some(2)]);
 }
 
 #[test]
-fn a_loss_takes_effect_only_at_the_change_of_primary() {
-    let early = [call(11..12, Set(1), None), call(13..14, Get, None)];
-    assert_eq!(check(&early, &[LOSS]).len(), 1);
-
-    let survived = [call(11..12, Set(1), None), call(21..22, Get, 1)];
-    assert_eq!(accepted(&survived, &[LOSS], Get), [Some(1)]);
+fn only_a_read_at_the_lost_server_may_see_an_undone_write() {
+    let seen_at = |second| [unknown(15..25, Increment), call(second..second + 1, Get, 1)];
+    assert_eq!(accepted(&seen_at(16), &[FAILOVER], Get), [None, Some(1)]);
+    assert_eq!(accepted(&seen_at(21), &[FAILOVER], Get), [Some(1)]);
+    assert_eq!(accepted(&seen_at(16), &[], Get), [Some(1)]);
 }
 
 #[test]
 fn a_blocked_consumer_loses_no_job_without_an_error() {
-    let is_accepted = |pop, losses: &[Loss]| {
+    let is_accepted = |pop, failovers: &[Failover]| {
         let history = [
             call(0..1, Push(7), 1),
             call(2..3, Push(8), 2),
             call(4..5, Push(9), 3),
             pop,
         ];
-        check(&history, losses).is_empty()
+        check(&history, failovers).is_empty()
     };
 
-    assert!(is_accepted(call(15..25, BlockingPop, 7), &[LOSS]));
-    assert!(!is_accepted(call(15..25, BlockingPop, 8), &[LOSS]));
+    assert!(is_accepted(call(15..25, BlockingPop, 7), &[FAILOVER]));
+    assert!(!is_accepted(call(15..25, BlockingPop, 8), &[FAILOVER]));
 }
 
 #[test]

@@ -26,6 +26,7 @@ fn appoint_with(after: Option<u64>, node: u64, loss: Option<RedisLoss>) -> Comma
         mode: RedisMode::Solo,
         permit: Duration::from_millis(1_600),
         loss,
+        barrier: None,
     })
 }
 
@@ -44,6 +45,32 @@ fn fence(epoch: u64) -> Command {
     Command::Redis(RedisCommand::Fence {
         token: Token::new(1, epoch),
     })
+}
+
+#[test]
+fn a_late_proposal_restores_no_removed_candidate() {
+    use crate::{BarrierReplica, RedisBarrier, ReplicaStage, Revision};
+    let set = |after: Option<u64>, version, stage: Option<ReplicaStage>| {
+        let incarnation = RedisIncarnation(3);
+        let replica = stage.map(|stage| (NodeId(3), BarrierReplica { incarnation, stage }));
+        Command::Redis(RedisCommand::SetBarrier {
+            token: Token::new(1, 1),
+            after: after.map(Revision),
+            barrier: Some(RedisBarrier {
+                version: Revision(version),
+                replicas: replica.into_iter().collect(),
+                ..RedisBarrier::default()
+            }),
+        })
+    };
+    let mut cluster = managed();
+    cluster.done(appoint(None, 1));
+
+    cluster.done(set(None, 10, Some(ReplicaStage::CatchingUp)));
+    cluster.done(set(Some(10), 11, None));
+    let late = set(Some(10), 12, Some(ReplicaStage::Candidate));
+    cluster.refused(late, &Refusal::RedisSwitching);
+    assert_eq!(cluster.state.redis.usable().unwrap().mode, RedisMode::Solo);
 }
 
 #[test]

@@ -214,7 +214,18 @@ pub(crate) fn summary(redis: &v1::Redis, problems: &[String]) -> String {
     let problems = problems
         .iter()
         .map(|problem| format!("\n  UNUSABLE   {problem}"));
-    std::iter::once(line(redis)).chain(problems).collect()
+    let primary = redis.primary.as_ref();
+    let pending = primary
+        .filter(|it| it.paired && it.synchronous_pending)
+        .map(|_| {
+            "\n  a failover can lose the last writes, until the upgrade is finished and \
+         twinsite-redis-endpoint has restarted on each serving host"
+                .to_owned()
+        });
+    std::iter::once(line(redis))
+        .chain(pending)
+        .chain(problems)
+        .collect()
 }
 
 /// Formats the state of the primary as one line.
@@ -222,10 +233,10 @@ fn line(redis: &v1::Redis) -> String {
     let primary = redis.primary.as_ref().map_or_else(
         || "no Redis is primary yet".to_owned(),
         |primary| {
-            let pair = if primary.paired {
-                "with a replica"
-            } else {
-                "ALONE"
+            let pair = match (primary.paired, primary.synchronous) {
+                (true, true) => "with a replica, synchronous",
+                (true, false) => "with a replica, asynchronous",
+                (false, _) => "ALONE",
             };
             let token = format::token(primary.token.as_ref());
             let since = format::ago(primary.since_ms);
@@ -251,6 +262,7 @@ pub(crate) fn redis_json(redis: &v1::Redis) -> Value {
             "token": format::token(primary.token.as_ref()),
             "since_ms": primary.since_ms,
             "paired": primary.paired,
+            "synchronous": primary.synchronous,
         })
     });
 

@@ -159,7 +159,9 @@ impl Predecessor {
                 Ok(pid) => (
                     Response::Reloaded(Reloaded {
                         pid,
-                        connections: self.connections(),
+                        connections: self
+                            .connections()
+                            .saturating_add(self.transit_connections()),
                     }),
                     true,
                 ),
@@ -201,6 +203,14 @@ impl Predecessor {
         self.host.as_ref().map_or(0, |host| {
             relayed(host).saturating_add(host.proxy.kept(true).connections)
         })
+    }
+
+    fn transit_connections(&self) -> u32 {
+        let count = self
+            .transit
+            .as_ref()
+            .map_or(0, HostTransit::connection_count);
+        u32::try_from(count).unwrap_or(u32::MAX)
     }
 
     /// Reports to the node of this host, until no connection depends on this process.
@@ -248,7 +258,11 @@ impl Predecessor {
             })
             .await;
         }
-        tracing::info!("the former process has no connection left");
+        let in_transit = self.transit_connections();
+        tracing::info!(
+            in_transit,
+            "the former process has no connection left of its own clients"
+        );
     }
 
     /// Tells the running node about this process's connections, and closes those that it names.

@@ -24,7 +24,8 @@ use twinsite_connector::transit;
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::report::{REDIS_SILENCE_MAX, RedisAccessFailure, RedisCondition};
 use twinsite_controller::{RedisRole, RedisServerView, RedisView};
-use twinsite_model::RedisIncarnation;
+use twinsite_model::{BarrierStall, RedisIncarnation, Revision};
+use twinsite_node_config::checksum_file;
 use twinsite_node_config::config::NodeConfig;
 use twinsite_redis_endpoint::RedisEndpointStats;
 use twinsite_rooms::{
@@ -36,6 +37,8 @@ const PROBE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A probe's connection is closed after this time without use, because its server has left the
 /// specification.
 const PROBE_IDLE_MAX: Duration = Duration::from_secs(60);
+/// The file in the data directory with the period of the barrier in which this node has gone alone.
+const ALONE_FILE: &str = "redis-alone";
 const PASSWORD_VARIABLE: &str = "TWINSITE_REDIS_PASSWORD";
 
 /// Status of this host's Redis server and endpoint, for reports and metrics. Clones share it.
@@ -46,6 +49,8 @@ pub(crate) struct HostRedisStatus {
     endpoint: Arc<Mutex<Option<(Instant, RedisEndpointStats)>>>,
     /// Whether the endpoint's last report said that its new connections follow the plan of transit.
     uses_transit: Arc<AtomicBool>,
+    /// The stall in the endpoint's last report; `None` if that endpoint cannot hold back replies.
+    stall: Arc<Mutex<Option<BarrierStall>>>,
     /// Failure of the last completed inspection of the server.
     error: Arc<Mutex<Option<StoreDownReason>>>,
     /// The server's version, as of the last successful inspection.
@@ -71,6 +76,11 @@ impl HostRedisStatus {
     /// Whether the endpoint is known to use transit.
     pub(crate) fn uses_transit(&self) -> bool {
         self.endpoint().is_some() && self.uses_transit.load(Ordering::Relaxed)
+    }
+
+    /// Returns `None` unless an endpoint runs that can hold back replies.
+    fn stall(&self) -> Option<BarrierStall> {
+        self.endpoint().and(self.stall.lock().clone())
     }
 
     /// Returns the endpoint's counters; `None` if there is no endpoint or its counters are stale.
@@ -236,6 +246,39 @@ impl RedisControl for LocalRedisDriver {
             None if self.config.redis.is_some() => RedisEndpointStatus::Silent,
             None => RedisEndpointStatus::Absent,
         }
+    }
+
+    fn supports_barrier(&self) -> bool {
+        self.endpoint() == RedisEndpointStatus::Absent || self.status.stall().is_some()
+    }
+
+    fn stall(&self) -> BarrierStall {
+        self.status.stall().unwrap_or_default()
+    }
+
+    async fn record_going_alone(&self, period: Revision) -> bool {
+        let data = self.config.data.clone();
+        let write = move || checksum_file::write(&data, ALONE_FILE, &period.0.to_string());
+        let written = tokio::task::spawn_blocking(write).await;
+
+        let written = written.unwrap_or_else(|error| Err(error.into()));
+        if let Err(error) = &written {
+            let folder = self.config.data.display();
+            tracing::error!(%folder, %error, "writes to Redis wait; make this folder writable");
+        }
+        written.is_ok()
+    }
+
+    async fn has_gone_alone(&self, period: Revision) -> bool {
+        let data = self.config.data.clone();
+        let read = tokio::task::spawn_blocking(move || checksum_file::read(&data, ALONE_FILE));
+        if let Ok(Ok(recorded)) = read.await {
+            return recorded == Some(period.0.to_string());
+        }
+
+        // A damaged record must not void every later period too.
+        self.record_going_alone(period).await;
+        true
     }
 
     async fn change_role(&self, at: SocketAddr, order: RedisRoleChange) {
@@ -410,6 +453,7 @@ async fn serve_connection(
                 status
                     .uses_transit
                     .store(message.uses_transit, Ordering::Relaxed);
+                *status.stall.lock() = message.stall;
                 status.record_counts(counts);
             }
         }

@@ -1,6 +1,8 @@
 //! Voters are lost one after the other, while the owner stays sound. It must keep serving, under a
 //! long lease if need be. The other stories try to turn that lease into harm.
 
+mod stale_replica;
+
 use super::kinds::ClusterFault;
 use super::minority::{FIVE_VOTERS, THREE_VOTERS};
 use crate::clock::{MS, TrueTime, nanos};
@@ -58,9 +60,15 @@ enum Story {
     NeighbourEndsLease,
     /// The standby has missed the grant, and is recovered while the owner still serves.
     RecoveryBesideOwner,
+    /// Writes go on without the Redis replica, and the owner is then isolated.
+    ReplicaIsLeftBehind,
+    /// The owner is isolated while the Redis replica rejoins.
+    ReplicaRejoins,
+    /// The owner has written alone under its long lease. Its Redis hangs when the quorum returns.
+    OwnerWroteAlone,
 }
 
-const SWEPT: [Story; 13] = [
+const SWEPT: [Story; 16] = [
     Story::SlowOwnerLeads,
     Story::WitnessThenSite,
     Story::SiteThenWitness,
@@ -74,6 +82,9 @@ const SWEPT: [Story; 13] = [
     Story::OnlyNeighbourHears,
     Story::NeighbourEndsLease,
     Story::RecoveryBesideOwner,
+    Story::ReplicaIsLeftBehind,
+    Story::ReplicaRejoins,
+    Story::OwnerWroteAlone,
 ];
 
 #[derive(Debug, Clone, Copy)]
@@ -132,6 +143,9 @@ impl Case {
             DisabledRule::LastRenewalNotWaitedFor => Story::OnlyNeighbourHears,
             DisabledRule::KeepersNotAsked => Story::NeighbourEndsLease,
             DisabledRule::RecoveryIgnoresLongLease => Story::RecoveryBesideOwner,
+            DisabledRule::RemovedReplicaTakesOver => Story::ReplicaIsLeftBehind,
+            DisabledRule::CandidateWithoutCatchingUp => Story::ReplicaRejoins,
+            DisabledRule::DeputyNotAsked => Story::OwnerWroteAlone,
             _ => return None,
         }))
     }
@@ -206,6 +220,9 @@ impl Telling {
             Story::OnlyNeighbourHears => self.cut_owner_of_five_off(true),
             Story::NeighbourEndsLease => self.cut_owner_of_five_off(false),
             Story::RecoveryBesideOwner => self.recover_standby(),
+            Story::ReplicaIsLeftBehind => self.leave_replica_behind(),
+            Story::ReplicaRejoins => self.interrupt_rejoining_replica(),
+            Story::OwnerWroteAlone => self.hang_redis_that_was_alone(),
         }
     }
 

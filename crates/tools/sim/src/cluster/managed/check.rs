@@ -1,6 +1,6 @@
 //! Checks the guarantees of the managed Redis. No write is acknowledged under a revoked token.
-//! Acknowledged writes are kept, except for the loss that the cluster reports. No automatic
-//! decision discards the only good copy.
+//! Every loss of an acknowledged write is reported. No automatic decision discards the only good
+//! copy. With synchronous replication, none loses a write that a running server has.
 
 use super::endpoints::EndpointWrite;
 use super::servers::Servers;
@@ -9,7 +9,9 @@ use crate::cluster::checks::oracle::Oracle;
 use crate::violation::Rule;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use twinsite_model::{NodeId, RedisIncarnation, RedisLoss, State, Token};
+use twinsite_model::{
+    Generation, NodeId, RedisBarrier, RedisIncarnation, RedisLoss, RedisPrimary, State, Token,
+};
 
 /// Longest interval of writes that an automatic decision may discard: 30 s, plus the drift and the
 /// time of a fence.
@@ -30,6 +32,12 @@ pub(crate) struct DurabilityChecker {
     unchecked_loss: TrueTime,
     /// Acknowledged writes, with the time of each.
     writes: BTreeMap<u64, TrueTime>,
+    /// The servers that had each synchronous write when it was acknowledged.
+    holders: BTreeMap<u64, Vec<RedisIncarnation>>,
+    /// The servers for which the writes at the last fenced primary certainly had to wait.
+    candidates: Vec<RedisIncarnation>,
+    /// The node of the newest primary, and the generation of its token.
+    last_place: Option<(NodeId, Generation)>,
     /// The token and the time of each endpoint's last acknowledged write.
     answered: BTreeMap<NodeId, (Token, TrueTime)>,
     /// Number of acknowledged writes that were lost and reported as lost.
@@ -53,6 +61,9 @@ impl Default for DurabilityChecker {
             unchecked_loss: TrueTime::MAX,
             incarnations: BTreeMap::new(),
             writes: BTreeMap::new(),
+            holders: BTreeMap::new(),
+            candidates: Vec::new(),
+            last_place: None,
             answered: BTreeMap::new(),
             lost: 0,
             clock_pauses: Vec::new(),
@@ -64,13 +75,20 @@ impl Default for DurabilityChecker {
 
 impl DurabilityChecker {
     /// Checks and records a write that was acknowledged to a meeting server.
-    pub(super) fn acknowledge(&mut self, done: &EndpointWrite, now: TrueTime, oracle: &mut Oracle) {
+    pub(super) fn acknowledge(
+        &mut self,
+        done: &EndpointWrite,
+        servers: &Servers,
+        now: TrueTime,
+        oracle: &mut Oracle,
+    ) {
         let EndpointWrite {
             write,
             written,
             by,
             under,
             incarnation,
+            is_synchronous,
         } = *done;
         if Some(under) <= self.over || Some(under) < self.newest {
             let detail = format!(
@@ -91,6 +109,11 @@ impl DurabilityChecker {
                  {agreed:?} is agreed"
             );
             oracle.report(Rule::OnePrimary, now, detail);
+        }
+
+        if is_synchronous {
+            self.holders
+                .insert(write, servers.running_with((write, written)));
         }
         self.writes.insert(write, written);
         self.answered.insert(by, (under, now));
@@ -144,6 +167,13 @@ impl DurabilityChecker {
         if redis.switch.as_ref().is_some_and(|switch| switch.fenced) && redis.token() > self.over {
             self.over = redis.token();
             self.over_since = now;
+
+            let barrier = redis.primary.as_ref().and_then(|it| it.barrier.as_ref());
+            let candidates = barrier.filter(|it| it.deputies.is_empty()).into_iter();
+            self.candidates = candidates
+                .flat_map(RedisBarrier::candidates)
+                .map(|it| it.1)
+                .collect();
         }
 
         let Some(primary) = redis
@@ -158,6 +188,8 @@ impl DurabilityChecker {
         self.newest = Some(primary.token);
         self.appointed += 1;
         self.incarnations.insert(primary.token, primary.incarnation);
+
+        self.excuse_synchronous_writes(primary, is_requested);
 
         let former = self.last.replace(primary.incarnation);
         let change = redis
@@ -199,6 +231,19 @@ impl DurabilityChecker {
             oracle.report(Rule::GoodCopyStays, now, detail);
         }
 
+        // No reported loss excuses a synchronous write.
+        let still_runs = |holder: &RedisIncarnation| servers.ended(*holder).is_none();
+        let holders = missing.keys().filter_map(|write| self.holders.get(write));
+        let thrown_away = holders.filter(|it| it.iter().any(still_runs)).count();
+        if thrown_away > 0 {
+            let detail = format!(
+                "{} becomes primary without {thrown_away} acknowledged writes of a running server: \
+                 {change:?}",
+                primary.node
+            );
+            oracle.report(Rule::WritesSurvive, now, detail);
+        }
+
         let since = std::mem::replace(&mut self.unchecked_loss, TrueTime::MAX);
         let unsaid = missing.values().filter(|written| **written < since).count();
         if unsaid > 0 {
@@ -214,6 +259,23 @@ impl DurabilityChecker {
         self.lost += missing.len() as u64;
         for write in missing.keys() {
             self.writes.remove(write);
+        }
+    }
+
+    /// Forgets the copies that an appointment may give up. An operator may give up any. A primary that
+    /// was alone may go on from its disk as a single server does, because no replica has its later writes.
+    fn excuse_synchronous_writes(&mut self, primary: &RedisPrimary, is_requested: bool) {
+        let place = (primary.node, primary.token.generation);
+        let former = self.last_place.replace(place);
+        let is_recovery = former.is_some_and(|(_, generation)| generation != place.1);
+        let is_restart = former == Some(place) && self.last != Some(primary.incarnation);
+
+        if is_requested || is_recovery {
+            self.holders.clear();
+        } else if is_restart {
+            for holders in self.holders.values_mut() {
+                holders.retain(|holder| self.candidates.contains(holder));
+            }
         }
     }
 

@@ -2,6 +2,8 @@
 //! write through them continuously. Acknowledged writes are recorded, because they must not be lost
 //! unreported.
 
+mod barrier;
+
 use super::servers::Servers;
 use crate::clock::TrueTime;
 use crate::cluster::world::net::NetHandle;
@@ -32,6 +34,8 @@ pub(super) struct EndpointWrite {
     pub(super) under: Token,
     /// The incarnation of the server that applied it.
     pub(super) incarnation: RedisIncarnation,
+    /// Whether it has passed a barrier.
+    pub(super) is_synchronous: bool,
 }
 
 /// Events at the endpoints since the last check.
@@ -54,6 +58,8 @@ pub(super) struct Endpoint {
     holder: Arc<Mutex<PermitHolder>>,
     /// The newest token that the endpoint has confirmed as stopped. Only the check reads it.
     confirmed: watch::Sender<Option<Token>>,
+    /// The writes that wait for the replicas.
+    held: Arc<Mutex<Vec<barrier::HeldWrite>>>,
     permit_duration: Duration,
     story: Arc<Mutex<EndpointEvents>>,
     write_every: Duration,
@@ -78,6 +84,7 @@ impl Endpoint {
             line,
             holder: Arc::default(),
             confirmed: watch::Sender::default(),
+            held: Arc::default(),
             permit_duration,
             story,
             write_every,
@@ -92,6 +99,7 @@ impl Endpoint {
             process,
             endpoint.clone().follow_node(Executor::random()),
         ));
+        drop(spawn(process, endpoint.clone().release_held_writes()));
         drop(spawn(process, endpoint.write(Executor::random())));
         process
     }
@@ -172,22 +180,20 @@ impl Endpoint {
             return;
         };
 
+        let done = EndpointWrite {
+            write,
+            written,
+            by: self.peers.node,
+            under: way.token,
+            incarnation,
+            is_synchronous: false,
+        };
         let permits =
-            |may: HeldPermit| may.token == way.token && SimRuntime::boot_now() < may.until;
-        let counts = self.looks_too_early || self.permit().is_some_and(permits);
-        let mut story = self.events();
-        if counts {
-            let by = self.peers.node;
-            let under = way.token;
-            story.acknowledged.push(EndpointWrite {
-                write,
-                written,
-                by,
-                under,
-                incarnation,
-            });
-        } else {
-            story.late += 1;
+            |may: &HeldPermit| may.token == way.token && SimRuntime::boot_now() < may.until;
+        match self.permit().filter(permits) {
+            Some(permit) if permit.barrier.is_some() => self.hold(done),
+            None if !self.looks_too_early => self.events().late += 1,
+            _ => self.events().acknowledged.push(done),
         }
     }
 }

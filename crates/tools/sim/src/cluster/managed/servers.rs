@@ -17,7 +17,7 @@ use twinsite_cluster_tasks::{
 use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::report::{REDIS_SILENCE_MAX, RedisAccessFailure, RedisCondition};
 use twinsite_controller::{RedisRole, RedisServerView};
-use twinsite_model::{NodeId, RedisIncarnation};
+use twinsite_model::{BarrierStall, NodeId, RedisIncarnation, Revision};
 
 const MS: TrueTime = 1_000_000;
 /// Number of bytes that one write adds to the replication offset.
@@ -35,6 +35,8 @@ const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 const SENT_AGAIN_MAX: u32 = 15;
 /// An endpoint waits when no server has responded for this long.
 const RESPONSE_TIMEOUT: TrueTime = 1_000 * MS;
+/// Duration of a durable write of a node.
+const DISK_WRITE_TIME: Duration = Duration::from_millis(20);
 /// A lagging replica receives the writes of one second in this many seconds.
 const LAG_FACTOR: TrueTime = 8;
 
@@ -179,6 +181,12 @@ impl Server {
         })
     }
 
+    /// Whether the server has a write. The newest writes are found first.
+    pub(crate) fn has_write(&self, (write, written): TimedWrite) -> bool {
+        let mut since = self.has.iter().rev().take_while(|(_, at)| *at >= written);
+        since.any(|(other, _)| *other == write)
+    }
+
     /// Returns those of `writes` that the server lacks.
     pub(crate) fn lacks(&self, writes: &BTreeMap<u64, TrueTime>) -> BTreeMap<u64, TrueTime> {
         let mut missing = writes.clone();
@@ -248,6 +256,10 @@ pub(crate) struct Servers {
     ended: Arc<Mutex<BTreeMap<RedisIncarnation, TrueTime>>>,
     /// Time of the last response of any server to the endpoint of each node.
     responses: Arc<Mutex<BTreeMap<NodeId, TrueTime>>>,
+    /// The last report of each node's endpoint about its barrier.
+    stalls: Arc<Mutex<BTreeMap<NodeId, BarrierStall>>>,
+    /// The period in which each node has gone alone, as its disk has it.
+    alone: Arc<Mutex<BTreeMap<NodeId, Revision>>>,
     net: Net,
     /// Maximum replication lag.
     lag_max: TrueTime,
@@ -259,6 +271,8 @@ impl Servers {
             known: Arc::default(),
             ended: Arc::default(),
             responses: Arc::default(),
+            stalls: Arc::default(),
+            alone: Arc::default(),
             net,
             lag_max: nanos(lag_max),
         }
@@ -271,6 +285,21 @@ impl Servers {
     /// Records that a server responded to the endpoint of a node.
     pub(crate) fn record_response(&self, node: NodeId) {
         self.responses.lock().insert(node, Executor::now());
+    }
+
+    pub(crate) fn record_stall(&self, node: NodeId, stall: BarrierStall) {
+        self.stalls.lock().insert(node, stall);
+    }
+
+    /// Returns the running servers that have a write.
+    pub(crate) fn running_with(&self, write: TimedWrite) -> Vec<RedisIncarnation> {
+        let known = self.known();
+        let has_it = |server: &&Server| server.process.is_some() && server.has_write(write);
+        known
+            .values()
+            .filter(has_it)
+            .map(|it| it.incarnation)
+            .collect()
     }
 
     /// Accesses a server directly, bypassing the simulated network.
@@ -605,6 +634,25 @@ impl RedisControl for LocalRedisControl {
         } else {
             RedisEndpointStatus::Waiting
         }
+    }
+
+    fn supports_barrier(&self) -> bool {
+        true
+    }
+
+    fn stall(&self) -> BarrierStall {
+        let stalls = self.servers.stalls.lock();
+        stalls.get(&self.node).cloned().unwrap_or_default()
+    }
+
+    async fn record_going_alone(&self, period: Revision) -> bool {
+        SimRuntime::sleep(DISK_WRITE_TIME).await;
+        self.servers.alone.lock().insert(self.node, period);
+        true
+    }
+
+    async fn has_gone_alone(&self, period: Revision) -> bool {
+        self.servers.alone.lock().get(&self.node) == Some(&period)
     }
 
     async fn change_role(&self, at: SocketAddr, order: RedisRoleChange) {

@@ -1,8 +1,9 @@
-//! A subscriber's connection to one server. It always uses protocol version 2.
+//! A connection to one server for published messages. It always uses protocol version 2.
 
 use crate::frame::{CommandArguments, Scanner};
 use crate::handshake::{HandshakeOptions, handshake};
 use crate::outbox::ANSWER_BYTES_MAX;
+use crate::request::ServerTag;
 use crate::subscriptions::ChannelKind;
 use bytes::{Buf, BytesMut};
 use std::future::poll_fn;
@@ -16,9 +17,22 @@ use tokio_util::io::poll_read_buf;
 use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason};
 
 const READ_BYTES: usize = 16 * 1024;
+/// The beginning of each channel that the endpoint has for itself. No client gets such a message.
+const MARKER_PREFIX: &str = "__twinsite__:marker:";
+
+/// Returns a new channel for *markers*: messages that show how far the replication has come.
+pub(crate) fn marker_channel() -> String {
+    format!("{MARKER_PREFIX}{:032x}", fastrand::u128(..))
+}
+
+pub(crate) fn is_marker_channel(channel: &[u8]) -> bool {
+    channel.starts_with(MARKER_PREFIX.as_bytes())
+}
 
 /// A cancelled call loses no data.
-pub(super) struct Link {
+pub(crate) struct Link {
+    /// The process that has accepted the connection.
+    pub(crate) process: ServerTag,
     stream: RedisStream,
     out: BytesMut,
     input: BytesMut,
@@ -26,16 +40,17 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) async fn open(
+    pub(crate) async fn open(
         server: &RedisServer,
         response_timeout: Duration,
     ) -> Result<Self, StoreDownReason> {
         let mut stream = server.connect().await?;
         let greeting = handshake(&mut stream, server, HandshakeOptions::default());
         let greeting = timeout(response_timeout, greeting).await;
-        greeting.map_err(|_| StoreDownReason::ResponseTimeout)??;
+        let greeting = greeting.map_err(|_| StoreDownReason::ResponseTimeout)??;
 
         Ok(Self {
+            process: greeting.process,
             stream,
             out: BytesMut::new(),
             input: BytesMut::new(),
@@ -44,12 +59,12 @@ impl Link {
     }
 
     /// Queues commands for the next transfer.
-    pub(super) fn send(&mut self, commands: &[u8]) {
+    pub(crate) fn send(&mut self, commands: &[u8]) {
         self.out.extend_from_slice(commands);
     }
 
     /// Returns the next reply that has arrived completely.
-    pub(super) fn buffered_reply(&mut self) -> Result<Option<BytesMut>, StoreDownReason> {
+    pub(crate) fn buffered_reply(&mut self) -> Result<Option<BytesMut>, StoreDownReason> {
         match self.scanner.scan(&self.input) {
             Ok(Some(length)) => Ok(Some(self.input.split_to(length))),
             Ok(None) if self.input.len() <= ANSWER_BYTES_MAX => Ok(None),
@@ -57,7 +72,7 @@ impl Link {
         }
     }
 
-    pub(super) async fn reply(&mut self) -> Result<BytesMut, StoreDownReason> {
+    pub(crate) async fn reply(&mut self) -> Result<BytesMut, StoreDownReason> {
         loop {
             if let Some(reply) = self.buffered_reply()? {
                 return Ok(reply);
@@ -67,7 +82,7 @@ impl Link {
     }
 
     /// Writes the queued commands. Completes after a read, or when the connection fails.
-    pub(super) async fn transfer(&mut self, may_read: bool) -> Result<(), StoreDownReason> {
+    pub(crate) async fn transfer(&mut self, may_read: bool) -> Result<(), StoreDownReason> {
         let transferred = poll_fn(|cx| {
             if let Poll::Ready(written) = self.poll_write(cx) {
                 written?;
