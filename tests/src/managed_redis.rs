@@ -84,8 +84,8 @@ impl TestCluster {
         Some(Self::start_shaped(StoreChoice::Embedded, profile, shape).await)
     }
 
-    /// Changes the section `[redis]`, and waits until every endpoint uses it.
-    pub fn set_redis(&self, change: impl FnOnce(&mut RedisSpec)) {
+    /// Changes the section `[redis]`.
+    pub fn apply_redis(&self, change: impl FnOnce(&mut RedisSpec)) {
         let layout = self.cluster.layout();
         let file = self.cluster.directory().join("changed.toml");
         let mut spec = layout.spec();
@@ -95,7 +95,13 @@ impl TestCluster {
         std::fs::write(&file, text).unwrap_or_else(|error| panic!("{error}"));
         self.ask(&["apply", &file.display().to_string()])
             .assert_success();
+    }
 
+    /// Changes settings of the endpoints, and waits until each of them uses those.
+    pub fn set_redis(&self, change: impl FnOnce(&mut RedisSpec)) {
+        self.apply_redis(change);
+
+        let layout = self.cluster.layout();
         for node in layout
             .nodes
             .iter()

@@ -19,7 +19,6 @@ use messages::{Channel, Session};
 use serde_json::Value;
 use std::ops::Range;
 use std::time::{Duration, Instant};
-use twinsite_model::spec::RedisReplication;
 use twinsite_tests::count;
 
 /// Number of answers that each client must get between two faults.
@@ -216,8 +215,10 @@ fn without_the_barrier_the_checker_finds_lost_writes() {
     let Some(mut lab) = RedisLab::start() else {
         return;
     };
-    lab.test
-        .set_redis(|redis| redis.replication = RedisReplication::Asynchronous);
+    lab.test.apply_redis(|redis| redis.asynchronous = true);
+    lab.show_when("the new mode", |shown| {
+        shown["primary"]["synchronous"] == false
+    });
 
     let clients = Clients::start(&lab, &mut seeded());
     let journal = Journal::record(&mut lab, &clients, [Fault::ISOLATION].into_iter());

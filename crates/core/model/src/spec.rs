@@ -50,7 +50,7 @@ pub use parse::{
 };
 pub use policy::PolicySpec;
 pub use proxy::ProxySpec;
-pub use redis::{RedisReplication, RedisSentinelSpec, RedisServerSpec, RedisSpec};
+pub use redis::{RedisSentinelSpec, RedisServerSpec, RedisSpec};
 pub use routes::basic_auth::BasicAuthSpec;
 pub use routes::closed_pages::{SWAPS_UNDONE_MAX, TextSwap};
 pub use routes::conditions::MatchSpec;
@@ -175,7 +175,7 @@ impl ClusterSpec {
         self.policy.one_site
             || self.policy.encrypt_private
             || self.media.server.is_some()
-            || !self.redis.replication.is_synchronous()
+            || self.redis.asynchronous
             || self.upstreams.iter().any(|upstream| upstream.clear_text)
     }
 

@@ -129,8 +129,7 @@ fn redis_to_pb(state: &State, spec: &ClusterSpec) -> v1::Redis {
             since_ms: primary.since.0,
             paired: primary.mode != RedisMode::Solo,
             synchronous: primary.barrier.is_some(),
-            synchronous_pending: primary.barrier.is_none()
-                && spec.redis.replication.is_synchronous(),
+            synchronous_pending: primary.barrier.is_none() && !spec.redis.asynchronous,
         });
 
     let moves = state.redis.moves.iter().map(|change| v1::RedisMove {

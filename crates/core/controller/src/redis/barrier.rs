@@ -26,7 +26,7 @@ pub(super) fn change(
     primary: &RedisPrimary,
     seen: Option<RedisServerView>,
 ) -> Option<RedisCommand> {
-    let is_wanted = view.spec.redis.replication.is_synchronous();
+    let is_wanted = !view.spec.redis.asynchronous;
     let next = match &primary.barrier {
         None if seen.is_some() => Some(first(view)?),
         None => return None,
@@ -62,7 +62,7 @@ pub(super) fn first(view: &View<'_>) -> Option<RedisBarrier> {
     };
     let is_supported = view.state.format > Format::PREVIOUS && view.spec.nodes.iter().all(obeys);
 
-    (view.spec.redis.replication.is_synchronous() && is_supported).then(|| RedisBarrier {
+    (!view.spec.redis.asynchronous && is_supported).then(|| RedisBarrier {
         version: next_version(view),
         ..RedisBarrier::default()
     })
@@ -292,9 +292,7 @@ fn with_joining_replicas(
     barrier: &RedisBarrier,
     seen: RedisServerView,
 ) -> Option<RedisBarrier> {
-    // A longer wait stems from a clock that has since been corrected.
-    let wait = barrier.joins_from.since(view.wall());
-    let is_paused = !wait.is_zero() && wait <= JOIN_PAUSE_MAX;
+    let is_paused = view.wall() < barrier.joins_from;
     if is_paused || !matches!(seen.part, RedisRole::Primary { replicas: 1.. }) {
         return None;
     }

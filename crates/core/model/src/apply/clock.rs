@@ -78,6 +78,14 @@ impl State {
         if let Some(switch) = &mut self.redis.switch {
             change(&mut switch.since);
         }
+        if let Some(barrier) = self
+            .redis
+            .primary
+            .as_mut()
+            .and_then(|it| it.barrier.as_mut())
+        {
+            change(&mut barrier.joins_from);
+        }
 
         change_all(&mut self.drains, |drain| {
             drain.deadline.iter_mut().for_each(change);

@@ -1,7 +1,6 @@
 //! Samples of synchronous replication.
 
 use super::{spec_with_redis, state_with_redis};
-use crate::spec::RedisReplication;
 use crate::{
     BarrierReplica, Command, Format, NodeId, RedisBarrier, RedisCommand, RedisIncarnation,
     RedisMode, ReplicaStage, Revision, State, Token, WallTime,
@@ -39,7 +38,7 @@ pub(crate) fn state() -> State {
 
 pub(crate) fn commands() -> [(&'static str, Command); 3] {
     let mut spec = spec_with_redis();
-    spec.redis.replication = RedisReplication::Asynchronous;
+    spec.redis.asynchronous = true;
 
     let set = RedisCommand::SetBarrier {
         token: Token::new(2, 4),

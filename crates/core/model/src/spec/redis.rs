@@ -34,26 +34,10 @@ pub struct RedisSpec {
     /// but a logout on another host goes unnoticed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serve_stale: Option<HumanDuration>,
-    /// Whether a write waits for the replica of the managed Redis.
-    #[serde(skip_serializing_if = "RedisReplication::is_synchronous")]
-    pub replication: RedisReplication,
-}
-
-/// When the endpoint acknowledges a write to the managed Redis.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum RedisReplication {
-    /// When every server that could take over has the write. That takes one round trip between the sites.
-    #[default]
-    Synchronous,
-    /// When the primary has the write. A failover can lose the last writes. For caches and very distant sites.
-    Asynchronous,
-}
-
-impl RedisReplication {
-    pub fn is_synchronous(&self) -> bool {
-        *self == Self::Synchronous
-    }
+    /// Acknowledge a write to the managed Redis without waiting for the replica. That saves a round trip between
+    /// the sites, but a failover can lose the last writes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub asynchronous: bool,
 }
 
 /// The Sentinels that manage an external Redis.
@@ -84,7 +68,7 @@ impl Default for RedisSpec {
             servers: Vec::new(),
             timeout: DEFAULT_TIMEOUT,
             serve_stale: None,
-            replication: RedisReplication::default(),
+            asynchronous: false,
         }
     }
 }

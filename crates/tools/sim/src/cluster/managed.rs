@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_cluster_tasks::{PeerRpc, PermitIssuer};
-use twinsite_model::spec::{RedisReplication, RedisServerSpec};
+use twinsite_model::spec::RedisServerSpec;
 use twinsite_model::{ClusterSpec, NodeId, RedisMode, State};
 
 /// Parameters of the servers and clients.
@@ -66,8 +66,7 @@ pub(super) struct SimManagedRedis {
 }
 
 /// Adds Redis servers for two nodes to the specification, one per site.
-pub(super) fn specify(spec: &mut ClusterSpec, replication: RedisReplication) {
-    spec.redis.replication = replication;
+pub(super) fn specify(spec: &mut ClusterSpec) {
     let beside = [0, spec.nodes.len() / 2].map(|place| &spec.nodes[place]);
     let servers = beside.map(|node| RedisServerSpec {
         node: node.name.clone(),

@@ -16,7 +16,6 @@ use crate::random::random_subset;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use twinsite_model::spec::RedisReplication;
 use twinsite_model::spec::{
     AnnounceMode, Failback, HumanDuration, ProviderKind, RouteSpec, ServerName, SessionStoreKind,
     from_json,
@@ -178,11 +177,10 @@ impl Plan {
             write_every: Duration::from_millis(fault_random.u64(5..=60)),
         });
         if let Some(managed) = &mut managed {
-            // A healthy replica must stay well within the time after which a barrier gives it up.
-            if managed.write_every.as_millis() % 4 == 0 {
-                specify(&mut spec, RedisReplication::Asynchronous);
-            } else {
-                specify(&mut spec, RedisReplication::Synchronous);
+            specify(&mut spec);
+            spec.redis.asynchronous = managed.write_every.as_millis() % 4 == 0;
+            if !spec.redis.asynchronous {
+                // A healthy replica must stay well within the time after which a barrier gives it up.
                 managed.lag_max /= 4;
             }
 
@@ -388,7 +386,7 @@ impl Plan {
         if let Some(impairment) = RedisImpairment::exposing(mistake) {
             // A barrier removes a lagging replica by another rule.
             if impairment == RedisImpairment::ReplicaLags {
-                Arc::make_mut(&mut plan.spec).redis.replication = RedisReplication::Asynchronous;
+                Arc::make_mut(&mut plan.spec).redis.asynchronous = true;
             }
             impairment.make_lasting(&mut plan);
             return plan.without_random_failures();
@@ -697,7 +695,7 @@ impl Plan {
 
     /// Adds a managed Redis whose replica is several writes behind.
     pub(super) fn with_managed_redis(mut self) -> Self {
-        specify(Arc::make_mut(&mut self.spec), RedisReplication::Synchronous);
+        specify(Arc::make_mut(&mut self.spec));
         let ms = Duration::from_millis;
         Self {
             managed: Some(ManagedPlan {

@@ -215,6 +215,26 @@ mod tests {
     use crate::cluster::plan::Plan;
     use twinsite_model::DisabledRule;
 
+    /// Few ordinary seeds have a managed Redis. `TWINSITE_SEEDS=FIRST..END` searches a wider range.
+    #[test]
+    #[ignore = "takes 20 s"]
+    fn the_seeds_with_synchronous_replication_break_no_rule() {
+        let range = std::env::var("TWINSITE_SEEDS").unwrap_or_else(|_| "1..20".to_owned());
+        let (first, end) = range.split_once("..").unwrap();
+
+        let violation = |seed| {
+            let run = Run::of(seed);
+            run.inside(|| {
+                let cluster = SimulationRun::begin_with(&run, |_| {});
+                let is_synchronous =
+                    cluster.managed.is_some() && !cluster.plan.spec.redis.asynchronous;
+                Some((seed, is_synchronous.then(|| cluster.run())?.violation?))
+            })
+        };
+        let seeds = first.parse::<u64>().unwrap()..end.parse().unwrap();
+        assert_eq!(seeds.filter_map(violation).collect::<Vec<_>>(), []);
+    }
+
     /// Otherwise a check that always fails would detect the seeded bugs too.
     #[test]
     #[ignore = "takes 30 s"]
