@@ -167,7 +167,7 @@ async fn every_client_that_works_at_redis_works_at_the_endpoint() {
     check(&mut programs, "visit", |visits| visits == 2).unwrap();
     switch_primary(&cluster);
     check(&mut programs, "visit", |visits| visits == 3).unwrap();
-    // A failover may take longer than a command's timeout, and lose the last visit.
+    // A library may report the loss of its connection once.
     kill_primary(&mut cluster).await;
     retry("logins after the failover", SOON, || {
         check(&mut programs, "visit", |visits| visits.as_u64() >= Some(3))
@@ -264,10 +264,7 @@ async fn socketio_adapters_a_rate_limiter_and_a_job_queue_outlive_a_change_of_pr
 
     for change in ["none", "planned", "crash"] {
         ask(&mut programs, "start");
-        // A crash may lose the newest jobs.
-        if change != "crash" {
-            ask(&mut jobs, "start");
-        }
+        ask(&mut jobs, "start");
 
         match change {
             "planned" => switch_primary(&cluster),
@@ -298,9 +295,9 @@ async fn socketio_adapters_a_rate_limiter_and_a_job_queue_outlive_a_change_of_pr
                 program.name
             );
 
-            // A command with an unknown outcome may have counted. Only a crash may lose counts.
+            // A command with an unknown outcome may have counted.
             assert!(
-                counted <= consumed + failed && (counted >= consumed || change == "crash"),
+                counted <= consumed + failed && counted >= consumed,
                 "{report}"
             );
             assert!(
