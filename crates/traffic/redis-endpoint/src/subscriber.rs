@@ -25,6 +25,7 @@ use crate::subscriptions::{ChannelKind, Subscriptions};
 use hand_over::Continuity;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -238,7 +239,7 @@ impl SubscriberState {
         loop {
             let connected = self.connect().await;
             self.repeat_pending_commands();
-            let why = self.follow_primary(connected).await;
+            let Err(why) = self.follow_primary(connected).await;
 
             if self.is_listening.get() {
                 tracing::warn!(why, "subscriber disconnected, because it may miss messages");
@@ -295,38 +296,58 @@ impl SubscriberState {
     }
 
     /// Relays from one primary after another. Returns why messages may be missing from now on.
-    async fn follow_primary(&self, mut current: Connected) -> String {
+    async fn follow_primary(&self, mut current: Connected) -> Result<Infallible, String> {
         loop {
-            let next = tokio::select! {
-                Err(why) = self.relay(&mut current.link, Until::Failure) => return why.to_string(),
-                next = self.successor(&current.server, &mut current.to) => next,
-            };
-            let mut next = match next {
-                Ok(next) => next,
-                Err(why) => return why,
-            };
+            let next = self.successor(&current.server, &mut current.to);
+            let (server, to) = self.relay_during(&mut current.link, next).await??;
+
+            // Nothing is relayed meanwhile. After a full synchronisation, the former server would
+            // send the messages that follow a gap.
+            self.check_continuity(&current.server, &to).await?;
+
+            // The former server goes on relaying, so a busy server may take its time.
+            let link = Link::open(&server, DEAD_PEER_TIMEOUT);
+            let link = self.relay_during(&mut current.link, link).await?;
+            let link = link.map_err(|why| why.to_string())?;
+            let mut next = Connected { link, server, to };
 
             let hand_over = self.hand_over(&mut current.link, &mut next.link);
             match timeout(DEAD_PEER_TIMEOUT, hand_over).await {
                 Ok(Ok(())) => current = next,
-                Ok(Err(why)) => return why.to_string(),
-                Err(_) => return "the change to the next primary takes too long".to_owned(),
+                Ok(Err(why)) => return Err(why.to_string()),
+                Err(_) => return Err("the change to the next primary takes too long".to_owned()),
             }
         }
     }
 
-    /// Waits until the route names another server, and connects to it. Fails if the `former` server
-    /// may lack messages of that one. `last` follows the routes to the former server.
-    async fn successor(&self, former: &RedisServer, last: &mut Route) -> Result<Connected, String> {
+    /// Relays a server's messages until `work` is done. Fails if that connection ends first.
+    async fn relay_during<T>(
+        &self,
+        link: &mut Link,
+        work: impl Future<Output = T>,
+    ) -> Result<T, String> {
+        tokio::select! {
+            Err(why) = self.relay(link, Until::Failure) => Err(why.to_string()),
+            done = work => Ok(done),
+        }
+    }
+
+    /// Waits until the route names another server. Fails if there was a primary in between. `last`
+    /// follows the routes to the former server.
+    async fn successor(
+        &self,
+        former: &RedisServer,
+        last: &mut Route,
+    ) -> Result<(Arc<RedisServer>, Route), String> {
         let mut route = self.servers.route.clone();
-        let (server, to) = loop {
+        loop {
             let to = route.borrow_and_update().clone();
             if let Route::To { server, .. } = to.clone() {
                 if to.has_primary_since(last) {
                     return Err(NOT_CONTINUOUS.to_owned());
                 }
                 if server.to_string() != former.to_string() {
-                    break (server, to);
+                    return Ok((server, to));
                 }
                 *last = to;
             }
@@ -334,22 +355,20 @@ impl SubscriberState {
             if route.changed().await.is_err() {
                 std::future::pending::<()>().await; // the process is exiting
             }
-        };
+        }
+    }
 
+    /// Fails if the `former` server may lack messages of the next primary.
+    async fn check_continuity(&self, former: &RedisServer, next: &Route) -> Result<(), String> {
         let limit = self.response_timeout();
         let check = &self.servers.replication_check;
-        match check.continuity(former, &to, limit).await {
-            Continuity::None => return Err(NOT_CONTINUOUS.to_owned()),
+        match check.continuity(former, next, limit).await {
+            Continuity::None => Err(NOT_CONTINUOUS.to_owned()),
             Continuity::WithoutExpiries if self.subscriptions.borrow().may_get_expiries() => {
-                return Err("a key may have expired during the change of the primary".to_owned());
+                Err("a key may have expired during the change of the primary".to_owned())
             }
-            Continuity::WithoutExpiries | Continuity::Complete => {}
+            Continuity::WithoutExpiries | Continuity::Complete => Ok(()),
         }
-
-        // The former server goes on relaying, so a busy server may take its time.
-        let link = Link::open(&server, DEAD_PEER_TIMEOUT).await;
-        let link = link.map_err(|why| why.to_string())?;
-        Ok(Connected { link, server, to })
     }
 
     /// Passes a server's replies to the client. Outside a hand-over, it also sends the client's

@@ -120,6 +120,27 @@ fn a_change_that_may_have_lost_messages_closes_the_connection() {
     }
 }
 
+/// A replica without its link stands for a former primary that is about to get a full copy.
+#[test]
+fn no_message_follows_a_gap_before_the_close() {
+    let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else {
+        return;
+    };
+    let endpoint = Endpoint::with_timeouts(&old, SOON, TIMEOUT);
+    endpoint.route.send_replace(permitted(&old, 1));
+    let mut subscriber = endpoint.client();
+    subscriber.line("SUBSCRIBE news");
+
+    let mut former = direct(&old);
+    former.line("REPLICAOF 127.0.0.1 1");
+    direct(&new).line("PUBLISH news missed");
+    endpoint.route.send_replace(permitted(&new, 2));
+    former.wait_until("CLIENT LIST", |clients| clients.contains("cmd=info"));
+
+    former.line("PUBLISH news later");
+    assert_closed(&mut subscriber);
+}
+
 #[test]
 fn a_silent_server_keeps_its_subscribers_and_a_lost_server_does_not() {
     let Some(mut redis) = Redis::start() else {
