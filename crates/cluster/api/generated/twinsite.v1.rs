@@ -201,7 +201,7 @@ pub struct RedisPrimary {
     /// Whether the endpoints acknowledge a write only when every server that could take over has it.
     #[prost(bool, tag = "7")]
     pub synchronous: bool,
-    /// Whether `redis.replication` is synchronous, but some host may still run a node or an endpoint of 0.19.
+    /// Whether `redis.asynchronous` is off, but some host may still run a node or an endpoint of 0.19.
     #[prost(bool, tag = "8")]
     pub synchronous_pending: bool,
 }

@@ -245,6 +245,9 @@ pub struct ReportedRedis {
     /// Absent if the node's state has no barrier.
     #[prost(message, optional, tag = "10")]
     pub barrier: ::core::option::Option<ReportedBarrier>,
+    /// Whether the endpoint is known to be unable to hold back replies.
+    #[prost(bool, tag = "11")]
+    pub ignores_barrier: bool,
 }
 /// A node's observations of one version of the barrier of synchronous replication.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

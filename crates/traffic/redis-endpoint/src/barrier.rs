@@ -23,7 +23,7 @@ use twinsite_model::{BarrierStall, BootTime, PrimaryToken};
 /// Time for which a replica may keep a write waiting. The cluster then goes on without it.
 const STALL_TIME: Duration = Duration::from_secs(1);
 /// Additional time for the first connection to a replica, which takes several round trips.
-const CONNECT_TIME: Duration = Duration::from_secs(2);
+const CONNECT_TIME: Duration = Duration::from_secs(1);
 
 /// The server that has executed a write.
 #[derive(Debug, Clone, Copy)]

@@ -183,10 +183,14 @@ impl Fault {
     fn lose_host(self, lab: &mut RedisLab, node: &NodeName) {
         let processes = [ProcessName::ManagedRedis, ProcessName::Node].map(|it| it(node.clone()));
         lab.cut(|from, _| from == node);
-        processes.iter().for_each(|process| lab.kill(process));
+        for process in &processes {
+            lab.kill(process);
+        }
         sleep(self.length);
 
-        processes.iter().for_each(|process| lab.restart(process));
+        for process in &processes {
+            lab.restart(process);
+        }
         lab.heal();
         sleep(self.length);
     }

@@ -17,6 +17,9 @@ use twinsite_model::{
 const COUNTING_TIME: Duration = Duration::from_secs(2);
 /// Largest lag with which a replica joins. Its node samples the primary once a second.
 const JOINING_LAG_MAX: Duration = Duration::from_secs(2);
+/// A join has failed if its replica is removed within this time. An endpoint needs up to 3 s to report
+/// a new replica that never delivers.
+const PROBATION: Duration = Duration::from_secs(5);
 /// Longest pause after a failed join. Each such join has made writes wait.
 const JOIN_PAUSE_MAX: Duration = Duration::from_mins(1);
 
@@ -26,11 +29,10 @@ pub(super) fn change(
     primary: &RedisPrimary,
     seen: Option<RedisServerView>,
 ) -> Option<RedisCommand> {
-    let is_wanted = !view.spec.redis.asynchronous;
     let next = match &primary.barrier {
         None if seen.is_some() => Some(first(view)?),
         None => return None,
-        Some(_) if !is_wanted => None,
+        Some(_) if !is_wanted(view) => None,
         Some(barrier) => {
             let changed = with_present_deputies(view, primary, barrier)
                 .or_else(|| without_lost_replicas(view, primary, barrier, seen))
@@ -50,6 +52,13 @@ pub(super) fn change(
     })
 }
 
+/// An endpoint that ignores the barrier can start at any time, such as after a downgrade of one host.
+/// The cluster must then stop counting on its candidates.
+fn is_wanted(view: &View<'_>) -> bool {
+    let is_ignored = view.heard_reports().any(|it| it.redis.ignores_barrier);
+    !view.spec.redis.asynchronous && !is_ignored
+}
+
 fn next_version(view: &View<'_>) -> Revision {
     Revision(view.state.revision.0 + 1)
 }
@@ -62,7 +71,7 @@ pub(super) fn first(view: &View<'_>) -> Option<RedisBarrier> {
     };
     let is_supported = view.state.format > Format::PREVIOUS && view.spec.nodes.iter().all(obeys);
 
-    (!view.spec.redis.asynchronous && is_supported).then(|| RedisBarrier {
+    (is_wanted(view) && is_supported).then(|| RedisBarrier {
         version: next_version(view),
         ..RedisBarrier::default()
     })
@@ -154,6 +163,15 @@ fn observed<'v>(view: &View<'v>, barrier: &RedisBarrier, node: NodeId) -> Option
     (observed.version == barrier.version).then_some(observed)
 }
 
+/// Whether a replica keeps the writes of some endpoint waiting.
+pub(super) fn is_stalled(view: &View<'_>, primary: &RedisPrimary) -> bool {
+    primary.barrier.as_ref().is_some_and(|barrier| {
+        let hosts = view.spec.nodes.iter();
+        let mut views = hosts.filter_map(|host| observed(view, barrier, host.id));
+        views.any(|it| !it.stalled.is_empty())
+    })
+}
+
 fn word(view: &View<'_>, barrier: &RedisBarrier, deputy: NodeId) -> Option<DeputyWord> {
     observed(view, barrier, deputy)?.word
 }
@@ -220,7 +238,10 @@ fn without_lost_replicas(
 
     let mut next = barrier.clone();
     next.replicas.remove(node);
-    if replica.stage != ReplicaStage::Candidate {
+    next.failed_joins = 0;
+
+    let is_on_probation = view.wall().since(barrier.joins_from) < PROBATION;
+    if replica.stage != ReplicaStage::Candidate || is_on_probation {
         let pause = Duration::from_secs(2_u64.saturating_pow(barrier.failed_joins));
         next.failed_joins = barrier.failed_joins.saturating_add(1);
         next.joins_from = view.wall().plus(pause.min(JOIN_PAUSE_MAX));
@@ -276,10 +297,7 @@ fn with_advanced_replicas(view: &View<'_>, barrier: &RedisBarrier) -> Option<Red
 
         match replica.stage {
             ReplicaStage::Announced if is_known => replica.stage = ReplicaStage::CatchingUp,
-            ReplicaStage::CatchingUp if has_caught_up => {
-                replica.stage = ReplicaStage::Candidate;
-                next.failed_joins = 0;
-            }
+            ReplicaStage::CatchingUp if has_caught_up => replica.stage = ReplicaStage::Candidate,
             _ => {}
         }
     }
@@ -308,8 +326,18 @@ fn with_joining_replicas(
         ReplicaStage::Announced
     };
 
+    // A host that reaches only the primary could never confirm a write at the replica.
+    let would_stall = |node: &NodeId| {
+        view.heard_reports().any(|report| {
+            let access = &report.redis.access;
+            access.get(&primary.node) == Some(&RedisAccess::Reached)
+                && matches!(access.get(node), Some(RedisAccess::Failed { .. }))
+        })
+    };
+
     let mut next = barrier.clone();
-    for (node, server) in servers(view).filter(|(_, server)| is_close(server)) {
+    next.joins_from = view.wall();
+    for (node, server) in servers(view).filter(|(node, it)| is_close(it) && !would_stall(node)) {
         let incarnation = server.incarnation;
         let joining = BarrierReplica { incarnation, stage };
         next.replicas.entry(node).or_insert(joining);

@@ -3,9 +3,9 @@
 //! A primary is healthy when it accepts a write and the endpoint on the owner's host reaches it.
 //! Only a difference changes the primary: a replica without the fault must exist.
 
-use super::copies;
 use super::fitness::is_fit;
 use super::servers::{follows_closely, last_busy, owner_access, owner_contact, server, servers};
+use super::{barrier, copies};
 use crate::evidence::view::View;
 use crate::feedback::notice::Alarm;
 use crate::report::{RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments};
@@ -79,10 +79,13 @@ pub(super) fn takeover(
 
 /// Returns the owner if neither its endpoint nor its probes reach the primary. The endpoint also
 /// waits for other reasons, and its open connection may work while the probes fail.
+///
+/// An idle endpoint notices no cut between the sites. Writes at the primary's site do, because they
+/// wait for the replica at the owner's site.
 fn waiting_owner(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     let owner = owner_contact(view)
         .heard()
-        .filter(|report| report.redis.endpoint_waits)?;
+        .filter(|report| report.redis.endpoint_waits || barrier::is_stalled(view, primary))?;
     let is_moving = view
         .operation(&view.spec.service_ips().next()?.name)
         .is_some();

@@ -33,6 +33,8 @@ pub struct RedisView {
     pub access: BTreeMap<NodeId, RedisAccess>,
     /// Whether the host has no endpoint, or one that can hold back replies. One of 0.19 cannot.
     pub supports_barrier: bool,
+    /// Whether the endpoint is known to be unable to. That of a silent endpoint is unknown.
+    pub ignores_barrier: bool,
     /// `None` if the node's state has no barrier.
     pub barrier: Option<BarrierView>,
 }

@@ -1,6 +1,7 @@
 //! The managed Redis: two primaries are never in use together, and the server with the most data
 //! takes over.
 
+mod barrier;
 mod busy;
 mod copies;
 mod impaired;
@@ -8,7 +9,9 @@ mod impaired;
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, move_request};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use twinsite_controller::report::{RedisAccess, RedisAccessFailure, RedisCondition, RedisProgress};
+use twinsite_controller::report::{
+    BarrierView, RedisAccess, RedisAccessFailure, RedisCondition, RedisProgress,
+};
 use twinsite_controller::{
     Alarm, EndpointView, Input, NoMoveReason, Notice, OperatorAction, OperatorAnswer, RedisRole,
     RedisServerView, RedisView,
@@ -47,6 +50,12 @@ pub(crate) struct Servers {
     without_endpoint: BTreeSet<NodeId>,
     /// Nodes with a stale state, which leave their server's role unchanged.
     outdated: BTreeSet<NodeId>,
+    /// Whether the endpoints can hold back replies.
+    is_synchronous: bool,
+    /// Hosts whose endpoint cannot, although the others can.
+    old_endpoints: BTreeSet<NodeId>,
+    /// Hosts, each with a candidate that keeps its writes waiting.
+    stalls: BTreeSet<(NodeId, NodeId)>,
 }
 
 impl Servers {
@@ -102,6 +111,21 @@ impl Servers {
                 .usable()
                 .is_some_and(|primary| !reaches(primary.node));
         seen.endpoint_waits |= self.without_external.contains(&node);
+
+        seen.ignores_barrier = self.old_endpoints.contains(&node);
+        seen.supports_barrier = self.is_synchronous && !seen.ignores_barrier;
+        let primary = state.redis.primary.as_ref();
+        seen.barrier = primary.and_then(|it| it.barrier.as_ref()).map(|barrier| {
+            let candidates = barrier.candidates().map(|(replica, _)| replica);
+            BarrierView {
+                version: barrier.version,
+                stalled: candidates
+                    .filter(|it| self.stalls.contains(&(node, *it)))
+                    .collect(),
+                has_caught_up: true,
+                word: None,
+            }
+        });
         seen
     }
 

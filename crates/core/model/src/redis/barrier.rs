@@ -26,9 +26,9 @@ pub struct RedisBarrier {
     pub replicas: BTreeMap<NodeId, BarrierReplica>,
     /// Each deputy, with the ID of the long lease under which it may go alone.
     pub deputies: BTreeMap<NodeId, Revision>,
-    /// Number of replicas in a row that were removed before they became candidates.
+    /// Number of replicas in a row that were removed soon after they had joined.
     pub failed_joins: u32,
-    /// Time before which no replica joins.
+    /// Time before which no replica joins. A join sets it to its own time.
     pub joins_from: WallTime,
     /// Whether the primary has every write of the previous one, also the unacknowledged ones.
     pub has_all_writes: bool,

@@ -254,6 +254,7 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
         server_version: view.server_version,
         access: access.collect(),
         supports_barrier: view.supports_barrier,
+        ignores_barrier: view.ignores_barrier,
         barrier: view.barrier.map(|barrier| pb::ReportedBarrier {
             version: barrier.version.0,
             stalled: barrier.stalled.iter().map(|node| node.0).collect(),
@@ -323,6 +324,7 @@ fn redis(message: pb::ReportedRedis) -> RedisView {
         server_version: bounded(&message.server_version),
         access: access.collect(),
         supports_barrier: message.supports_barrier,
+        ignores_barrier: message.ignores_barrier,
         barrier: message.barrier.map(barrier),
     }
 }

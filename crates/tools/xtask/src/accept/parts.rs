@@ -162,7 +162,7 @@ const TEST_GROUPS: [TestGroup; 21] = [
     ),
     once(Part::Packages, &["operation::package"], 3),
     once(Part::Packages, &["operation::playbooks"], 2),
-    once(Part::Packages, &["operation::lifecycle"], 13),
+    once(Part::Packages, &["operation::lifecycle"], 18),
 ];
 
 /// These tests run in simulated time.

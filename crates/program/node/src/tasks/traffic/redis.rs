@@ -64,6 +64,7 @@ impl HostRedisStatus {
             endpoint: permits.map(PermitIssuer::view).unwrap_or_default(),
             server_error: self.error.lock().map(failure),
             server_version: self.version.lock().clone(),
+            ignores_barrier: self.endpoint().is_some() && self.stall.lock().is_none(),
             ..self.local_server.view::<TokioRuntime>()
         }
     }
