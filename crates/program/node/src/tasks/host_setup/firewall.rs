@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use twinsite_api::{Client, v1};
-use twinsite_cluster_tasks::timing;
+use twinsite_cluster_tasks::{NodeRuntime, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::FaultKind;
 use twinsite_floating_ip::RuleComments;
@@ -29,8 +29,10 @@ use twinsite_node_config::firewall::{
 };
 
 const NFT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval at which the node looks for its rules. Their ports are open while they are lost.
+/// Interval at which the node compares its rules with the specification.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the node looks for its rules. Their ports are open while they are lost.
+const LOSS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The link that `systemctl enable twinsite-firewall` creates.
 const ENABLED_LINK: &str = "/etc/systemd/system/multi-user.target.wants/twinsite-firewall.service";
 /// The file that exists while `twinsite-firewall` is active.
@@ -111,19 +113,26 @@ pub(in crate::tasks) async fn keep_current(
 ) {
     let mut watch = SpecWatch::new(Arc::clone(&shared)).with_interval(CHECK_INTERVAL);
     let mut wanted: Option<WantedRules> = None;
+    let mut has_fault = false;
     loop {
-        let Some((spec, me)) = next_spec(&mut watch, &shared, &access).await else {
-            continue;
+        let next = async {
+            let (spec, me) = next_spec(&mut watch, &shared, &access).await?;
+            let is_known = wanted.as_ref().is_some_and(|it| it.is_current(&spec));
+            if is_known {
+                return None;
+            }
+            Some(WantedRules::new(&config, spec, me).await)
         };
 
-        let known = wanted.take().filter(|it| it.is_current(&spec));
-        let current = match known {
-            Some(known) => known,
-            None => WantedRules::new(&config, spec, &me).await,
+        // `next` may wait for other nodes and for DNS. Lost rules return as they were, without that.
+        let changed = tokio::select! {
+            changed = next => changed,
+            () = until_lost(), if wanted.is_some() && !has_fault => None,
         };
-        let wanted = wanted.insert(current);
+        wanted = changed.or(wanted);
+        let Some(wanted) = &wanted else { continue };
 
-        let label = wanted.rules.label();
+        let (me, label) = (wanted.me.clone(), wanted.rules.label());
         let Ok(loaded) = spawn_blocking(move || LoadedRules::read(&me, label)).await else {
             continue;
         };
@@ -148,24 +157,45 @@ pub(in crate::tasks) async fn keep_current(
                 })
             }
         };
+        has_fault = fault.is_some();
         shared.node.faults.set(FaultKind::Firewall, fault);
+    }
+}
+
+/// Returns when another program has removed the rules of the active `twinsite-firewall`.
+async fn until_lost() {
+    let are_lost = || {
+        let is_empty = |it: &Mutex<RuleComments>| {
+            let comments = it.lock().of_table(TABLE);
+            comments.is_ok_and(|comments| comments.is_empty())
+        };
+        Path::new(LOADED_MARKER).exists() && COMMENTS.as_ref().is_some_and(is_empty)
+    };
+
+    loop {
+        TokioRuntime::next_round(LOSS_CHECK_INTERVAL).await;
+        if spawn_blocking(are_lost).await.unwrap_or(false) {
+            return;
+        }
     }
 }
 
 /// The rules that this host should have.
 struct WantedRules {
     spec: Arc<ClusterSpec>,
+    me: NodeSpec,
     rules: HostRules,
     /// The time at which the host's addresses and the upstreams' names are looked up again.
     expire_at: Instant,
 }
 
 impl WantedRules {
-    async fn new(config: &NodeConfig, spec: Arc<ClusterSpec>, me: &NodeSpec) -> Self {
-        let facts = inspect_host(config, &spec, me).await;
+    async fn new(config: &NodeConfig, spec: Arc<ClusterSpec>, me: NodeSpec) -> Self {
+        let facts = inspect_host(config, &spec, &me).await;
         Self {
-            rules: HostRules::of_node(&spec, me, &facts).managed(),
+            rules: HostRules::of_node(&spec, &me, &facts).managed(),
             spec,
+            me,
             expire_at: Instant::now() + RECHECK_INTERVAL,
         }
     }
