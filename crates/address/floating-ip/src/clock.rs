@@ -1,5 +1,6 @@
 //! The lease clock, and the lease deadline that the data path checks.
 
+use crate::pause;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,6 +24,10 @@ struct Inner {
     token: Token,
     /// Deadline in nanoseconds of `CLOCK_BOOTTIME`; zero once ended permanently.
     until: AtomicU64,
+    /// The time of the last sign that another node has the address, in the same unit.
+    doubted_at: AtomicU64,
+    /// The latest time at which the lease is known to have been valid, in the same unit.
+    confirmed_at: AtomicU64,
 }
 
 impl Lease {
@@ -31,6 +36,8 @@ impl Lease {
         Self(Arc::new(Inner {
             token,
             until: AtomicU64::new(nanos(until)),
+            doubted_at: AtomicU64::new(0),
+            confirmed_at: AtomicU64::new(nanos(boot_now())),
         }))
     }
 
@@ -60,6 +67,27 @@ impl Lease {
     pub fn holds(&self) -> bool {
         let until = self.0.until.load(Ordering::Acquire);
         until != 0 && nanos(boot_now()) < until
+    }
+
+    /// Notes a sign that this host's clock has missed the end of the lease.
+    pub(crate) fn doubt(&self) {
+        let now = nanos(boot_now());
+        self.0.doubted_at.fetch_max(now, Ordering::AcqRel);
+    }
+
+    /// Notes that a renewal was granted which was sent at this time.
+    pub(crate) fn confirm(&self, sent_at: BootTime) {
+        self.0
+            .confirmed_at
+            .fetch_max(nanos(sent_at), Ordering::AcqRel);
+    }
+
+    /// Whether no renewal since the last sign of a successor or a pause has been granted. The
+    /// address must then be blocked, but its connections stay, because the sign may be false.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        let claimed_at = self.0.doubted_at.load(Ordering::Acquire);
+        let paused_at = pause::last_sign().map_or(0, nanos);
+        claimed_at.max(paused_at) > self.0.confirmed_at.load(Ordering::Acquire)
     }
 
     /// The deadline.

@@ -3,10 +3,12 @@
 mod bound_address;
 mod clock;
 mod connection;
+mod hardware_addresses;
 mod host_networks;
 mod listen;
 mod loopback;
 mod netlink;
+mod pause;
 mod ports;
 mod provider;
 
@@ -15,6 +17,7 @@ pub use bound_address::{
 };
 pub use clock::{Lease, boot_now};
 pub use connection::{ConnectionTuple, Flow};
+pub use hardware_addresses::{HardwareAddresses, own_hardware_addresses};
 pub use host_networks::{host_networks, local_address, public_addresses};
 pub use loopback::{Loopback, address_is_free};
 #[doc(hidden)]

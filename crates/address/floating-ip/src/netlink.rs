@@ -1,7 +1,7 @@
 //! Floating IPs on an interface of this host, in a network that several hosts share.
 //!
 //! Any host could add the address to its interface. So each host's kernel blocks the address when
-//! the lease expires, regardless of the state of the process. Three layers enforce this:
+//! the lease expires, regardless of the state of the process. Four layers enforce this:
 //!
 //! 1. An element in a packet filter set, with a sub-second timeout. It is refreshed many times a
 //!    second during the lease (milliseconds).
@@ -9,12 +9,15 @@
 //!    stall between checking the lease and writing the element (milliseconds).
 //! 3. The lifetime of the address (one or two seconds, or longer on an idle processor). It covers a
 //!    flush of the packet filter, if at least 2.1 s of the lease remain.
+//! 4. A copy of the element, in a table that only this process can change. It covers a flush of the
+//!    packet filter while the process is frozen (milliseconds).
 //!
 //! A blocked ("dark") address is not on the interface. The rules drop packets from and to it, ARP
 //! with it as the sender, advertisements, and duplicate address detection.
 //!
 //! Assumption: the monotonic clocks of all hosts run at the same rate, within the drift bound. A
-//! hypervisor that pauses a guest stops that clock too.
+//! hypervisor that pauses a guest stops that clock too. So a sign of a pause or of a successor
+//! blocks the address until the next renewal.
 
 mod address;
 mod connection_tracking;
@@ -53,6 +56,7 @@ pub use reply_routes::{ReplyRoute, route_replies};
 
 use crate::clock::{Lease, boot_now};
 use crate::connection::ConnectionTuple;
+use crate::hardware_addresses::HardwareAddresses;
 use crate::listen::{ActiveListener, InactiveListener};
 use crate::ports::{self, PortListeners};
 use crate::provider::{
@@ -83,6 +87,7 @@ pub struct Netlink {
     /// The runtime for blocking work. It also accepts connections if their handler names none.
     runtime: Handle,
     earlier: EarlierConnections,
+    nodes: HardwareAddresses,
     state: Mutex<State>,
 }
 
@@ -125,11 +130,19 @@ impl Netlink {
             accepted: Arc::new(accepted),
             runtime: Handle::current(),
             earlier: Arc::new(earlier),
+            nodes: HardwareAddresses::default(),
             state: Mutex::new(State {
                 addresses: ports::at(ip, ports),
                 ..State::default()
             }),
         }
+    }
+
+    /// Makes a claim by one of these hosts block the address until [`AddressProvider::confirm`].
+    #[must_use]
+    pub fn yielding_to(mut self, nodes: HardwareAddresses) -> Self {
+        self.nodes = nodes;
+        self
     }
 
     /// Enables only some layers, for the tests that prove each one necessary and sufficient.
@@ -152,7 +165,8 @@ impl Netlink {
         }
 
         let earlier = Arc::clone(&self.earlier);
-        let started = FirewallRefresher::start(self.place.clone(), self.layers, earlier).await;
+        let (place, nodes) = (self.place.clone(), self.nodes.clone());
+        let started = FirewallRefresher::start(place, self.layers, earlier, nodes).await;
         let started = started.map_err(|error| self.refused(&error));
 
         let mut state = self.state();
@@ -313,6 +327,13 @@ impl AddressProvider for Netlink {
         until: BootTime,
     ) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         Box::pin(self.attach(token, until))
+    }
+
+    fn confirm(&self, token: Token, sent_at: BootTime) {
+        let state = self.state();
+        if let Some(lease) = state.lease.as_ref().filter(|lease| lease.token() == token) {
+            lease.confirm(sent_at);
+        }
     }
 
     fn set_ports(&self, ports: &[u16]) {

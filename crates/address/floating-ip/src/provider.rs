@@ -120,6 +120,10 @@ pub trait AddressProvider: Send + Sync {
         until: BootTime,
     ) -> ProviderFuture<'_, Result<(), AddressProviderError>>;
 
+    /// Notes that a renewal of this token was granted, which was sent at this time. That ends a
+    /// doubt about the lease which arose earlier. It does not block.
+    fn confirm(&self, _token: Token, _sent_at: BootTime) {}
+
     /// Sets the exact ports to serve. Open listeners change with the next [`Self::hold`], which
     /// touches neither the address nor its other ports. Connections at a closed port continue until
     /// they end.

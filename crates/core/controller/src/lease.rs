@@ -56,9 +56,8 @@ pub enum LeaseClientInput {
     /// together with its clocks. Pauses that the clock counts need no input, because the lease
     /// keeps running.
     ///
-    /// Production never sends this input, because Linux gives no sign of such a pause.
-    /// `CLOCK_BOOTTIME` counts a suspended host, but no guest clock counts a pause that stopped
-    /// them all. The protocol assumes that this does not happen within a lease.
+    /// Production never sends this input, because its signs of a pause can be false. It only blocks
+    /// the address until the next grant.
     Suspended {
         /// Estimated length of the pause.
         gap: Duration,
@@ -111,7 +110,7 @@ pub enum LeaseStopReason {
     /// The cluster revoked the address, or the node is shutting down. There is time for a graceful
     /// stop.
     Planned,
-    /// The lease has expired. The stop must be immediate.
+    /// The lease has expired, or another node may own the address. The stop must be immediate.
     Involuntary,
 }
 
@@ -359,15 +358,19 @@ impl LeaseClient {
         });
     }
 
-    /// Gives up the token permanently: first stops serving, then releases it.
     fn give_up_gracefully(&mut self, actions: &mut Vec<LeaseClientAction>) {
+        self.give_up(LeaseStopReason::Planned, actions);
+    }
+
+    /// Gives up the token permanently: first stops serving, then releases it.
+    fn give_up(&mut self, why: LeaseStopReason, actions: &mut Vec<LeaseClientAction>) {
         let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else {
             return;
         };
 
         // Stop even if the address was never held, so that `Released` always rests on an
         // observation.
-        self.stop(token, LeaseStopReason::Planned, actions);
+        self.stop(token, why, actions);
         self.highest_given_up = self.highest_given_up.max(Some(token));
         self.last_sent = None;
         self.sent.clear();
@@ -450,8 +453,15 @@ impl LeaseClient {
     ) {
         // After any other refusal, another node may still grant the same renewal.
         let is_current = self.sent.contains_key(&seq) && self.token() == Some(refused);
-        if is_current && why.is_final() {
+        if !is_current || !why.is_final() {
+            return;
+        }
+
+        // After a revocation, the successor waits for this node. Otherwise it may already serve.
+        if why == RenewalRefusal::Revoked {
             self.give_up_gracefully(actions);
+        } else {
+            self.give_up(LeaseStopReason::Involuntary, actions);
         }
     }
 
@@ -649,6 +659,29 @@ mod tests {
         assert_eq!(renewal_times(9, 1_007), [1_007, 1_032, 1_057]);
         for first in 1_000..1_025 {
             assert_eq!(renewal_times(10, first), [first.into(), 1_025, 1_050]);
+        }
+    }
+
+    #[test]
+    fn only_a_revoked_owner_has_time_for_a_graceful_stop() {
+        for (refusal, expected) in [
+            (RenewalRefusal::Revoked, LeaseStopReason::Planned),
+            (RenewalRefusal::NotOwner, LeaseStopReason::Involuntary),
+            (RenewalRefusal::Released, LeaseStopReason::Involuntary),
+        ] {
+            let mut holder = holder();
+            holder.step(at(1_000), mine(1));
+
+            let refused = LeaseClientInput::Refused {
+                token: Token::new(1, 1),
+                seq: 1,
+                why: refusal,
+            };
+            let actions = holder.step(at(1_001), refused);
+            assert!(
+                matches!(actions[..], [LeaseClientAction::Stop { why, .. }] if why == expected),
+                "{refusal}: {actions:?}"
+            );
         }
     }
 

@@ -967,6 +967,9 @@ pub struct PingResponse {
     /// The ids of the long leases that the responding node confirms as a keeper.
     #[prost(uint64, repeated, tag = "6")]
     pub long_leases: ::prost::alloc::vec::Vec<u64>,
+    /// The hardware addresses of the responding host.
+    #[prost(bytes = "vec", repeated, tag = "7")]
+    pub hardware_addresses: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProposeCommandRequest {

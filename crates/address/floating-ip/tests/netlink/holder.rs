@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use twinsite_floating_ip::{
-    AddressProvider, ConnectionAcceptor, ConnectionTuple, Layer, Lease, Netlink, boot_now,
-    install_rules,
+    AddressProvider, ConnectionAcceptor, ConnectionTuple, HardwareAddresses, Layer, Lease, Netlink,
+    boot_now, install_rules,
 };
-use twinsite_model::Token;
+use twinsite_model::{HardwareAddress, NodeId, Token};
 
 /// Environment variable with the holder's host and address.
 const ROLE: &str = "TWINSITE_HOLDER";
@@ -27,7 +27,12 @@ pub(crate) const LEASE: Duration = Duration::from_secs(1);
 const RENEW_EVERY: Duration = Duration::from_millis(25);
 const WORD: &str = "holder: ";
 /// All layers of the dead-man switch.
-pub(crate) const ALL: [Layer; 3] = [Layer::Element, Layer::Deadline, Layer::Lifetime];
+pub(crate) const ALL: [Layer; 4] = [
+    Layer::Element,
+    Layer::Deadline,
+    Layer::Lifetime,
+    Layer::SecondGate,
+];
 
 /// The test's handle of a holder process.
 pub(crate) struct HolderProcess {
@@ -119,6 +124,17 @@ impl HolderProcess {
 
     pub(crate) fn announce_again(&mut self) {
         self.order("announce");
+    }
+
+    /// Makes another host a node of the holder's cluster.
+    pub(crate) fn add_node(&mut self, hosts: &Hosts, host: &str) {
+        let hardware = hosts.at(host, "cat /sys/class/net/eth0/address");
+        self.order(&format!("node {}", hardware.trim().replace(':', " ")));
+    }
+
+    /// Reports the grant of a renewal that was sent this long ago.
+    pub(crate) fn confirm(&mut self, epoch: u64, age: Duration) {
+        self.order(&format!("confirm {epoch} {}", age.as_millis()));
     }
 
     /// Resets the idle connections.
@@ -244,7 +260,9 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
         }
     }
 
-    let netlink = Netlink::new(&name(), address, &eth0(), &[PORT], accepted, earlier);
+    let nodes = HardwareAddresses::default();
+    let netlink = Netlink::new(&name(), address, &eth0(), &[PORT], accepted, earlier)
+        .yielding_to(nodes.clone());
     #[allow(clippy::disallowed_methods, reason = "this is the test that it is for")]
     let netlink = Arc::new(if *layers == ALL {
         netlink
@@ -312,6 +330,14 @@ fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
                     .collect();
                 println!("{WORD}{}", clients.join(" "));
                 continue;
+            }
+            ["node", ref octets @ ..] => {
+                let octets = std::array::from_fn(|at| u8::from_str_radix(octets[at], 16).unwrap());
+                nodes.set(NodeId(2), [HardwareAddress(octets)]);
+            }
+            ["confirm", epoch, age] => {
+                let sent_at = boot_now() - Duration::from_millis(age.parse().unwrap());
+                netlink.confirm(Token::new(1, epoch.parse().unwrap()), sent_at);
             }
             ["announce"] => netlink.announce_again(),
             ["close"] => runtime.block_on(netlink.close()),

@@ -5,7 +5,7 @@ use crate::holder::{self, ALL, HolderProcess, LEASE};
 use crate::hosts::Hosts;
 use crate::measured::{Times, count};
 use crate::outside::{FrameKind, Watch};
-use crate::{ALL_KINDS, GRANULARITY, UNBLOCK_WINDOW_MAX, V4, V6};
+use crate::{ALL_KINDS, GRANULARITY, SOON, UNBLOCK_WINDOW_MAX, V4, V6};
 use std::fmt::Debug;
 use std::net::{IpAddr, TcpStream};
 use std::thread::{self, sleep};
@@ -146,8 +146,58 @@ fn the_kernel_blocks_a_frozen_holder() {
     );
 }
 
-/// The packet filter is flushed while the holder is frozen, so the address's lifetime must end it
-/// before the wait.
+/// The flush comes at once, or when the window has ended. The host must not speak again.
+#[test]
+fn a_flush_does_not_unblock_a_frozen_holder() {
+    if holder::run_if_child() {
+        return;
+    }
+
+    let test = "a_flush_does_not_unblock_a_frozen_holder";
+    run_concurrently(test, &ALL_KINDS, |hosts, address| {
+        let watch = Watch::start(hosts, address);
+        let mut holder = HolderProcess::start(hosts, "a", address);
+        let limit = UNBLOCK_WINDOW_MAX + GRANULARITY;
+        let mut times = Times::new(format!("{address}: spoke despite the second gate"), limit);
+
+        for (epoch, delay) in [(1, Duration::ZERO), (2, limit)] {
+            // This lease gives the address its longest lifetime.
+            holder.hold(epoch);
+            let frozen = FrozenHolder::freeze(hosts, &watch, holder, address);
+            sleep(delay);
+            hosts.at("a", "nft flush ruleset");
+            times.note(frozen.kept_sending_for(&watch, LEASE));
+
+            holder = frozen.holder;
+            holder.thaw();
+            assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
+            holder.release();
+        }
+    });
+}
+
+/// In a reload, the former process still runs while its successor holds the address.
+#[test]
+fn the_second_gate_of_a_former_process_does_not_block_its_successor() {
+    if holder::run_if_child() {
+        return;
+    }
+
+    let test = "the_second_gate_of_a_former_process_does_not_block_its_successor";
+    run_concurrently(test, &[V4, V6], |hosts, address| {
+        let mut former = HolderProcess::start(hosts, "a", address);
+        former.hold(1);
+        former.release();
+        sleep(UNBLOCK_WINDOW_MAX);
+
+        let mut successor = HolderProcess::start(hosts, "a", address);
+        successor.hold(2);
+        assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
+    });
+}
+
+/// The packet filter is flushed while the holder is frozen, on a kernel without the second gate. So
+/// the address's lifetime must end it before the wait.
 #[test]
 fn a_frozen_holder_is_fenced_even_without_its_rules() {
     if holder::run_if_child() {
@@ -159,7 +209,8 @@ fn a_frozen_holder_is_fenced_even_without_its_rules() {
         &[V4, V6],
         |hosts, address| {
             let watch = Watch::start(hosts, address);
-            let mut holder = HolderProcess::start(hosts, "a", address);
+            let layers = [Layer::Element, Layer::Deadline, Layer::Lifetime];
+            let mut holder = HolderProcess::with_layers(hosts, "a", address, &layers);
             let what =
                 format!("{address}: spoke after its holder was frozen and its rules were flushed");
             let mut times = Times::new(what, ADDRESS_OUTLIVES);
@@ -175,7 +226,8 @@ fn a_frozen_holder_is_fenced_even_without_its_rules() {
     );
 }
 
-/// Each layer alone blocks the address within its granularity.
+/// Each timer alone blocks the address within its granularity. The second gate has no timer of its
+/// own kind.
 #[test]
 fn each_layer_alone_ends_a_frozen_holder() {
     if holder::run_if_child() {
@@ -235,7 +287,7 @@ fn without_its_element_a_frozen_holder_answers_until_its_lease_ends() {
     });
 }
 
-/// Without its lifetime, the address stays active once the rules are gone.
+/// Without its lifetime and the second gate, the address stays active once the rules are gone.
 #[test]
 fn without_the_lifetime_a_flush_leaves_a_frozen_holder_answering() {
     if holder::run_if_child() {

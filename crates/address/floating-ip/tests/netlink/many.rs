@@ -103,7 +103,7 @@ impl Owner {
 
 /// Returns the number of unblocked addresses.
 fn unblocked(hosts: &Hosts) -> usize {
-    hosts.list("a", "inet").matches("elements").count()
+    hosts.list("a", "inet twinsite").matches("elements").count()
 }
 
 fn wait_for_unblocked(hosts: &Hosts, count: usize) {
@@ -231,6 +231,7 @@ fn the_tables_of_a_former_name_are_deleted() {
     let names: BTreeSet<_> = tables
         .iter()
         .filter_map(|line| line.split(' ').next_back())
+        .filter(|name| !name.starts_with("twgate"))
         .collect();
     assert_eq!(names, ["twinsite-ip-0", "twinsite-kept"].into());
 }

@@ -5,6 +5,7 @@ use crate::hosts::PORT;
 use crate::layers::run_concurrently;
 use crate::outside::{FrameKind, Watch};
 use crate::{SOON, V4, V6};
+use std::io::Read;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use twinsite_floating_ip::open_connections;
@@ -63,6 +64,49 @@ fn a_request_or_a_foreign_claim_causes_an_announcement() {
             );
         },
     );
+}
+
+/// The claim is false here, so the owner's connection must outlast it.
+#[test]
+fn another_nodes_claim_blocks_the_address_until_a_later_renewal() {
+    if holder::run_if_child() {
+        return;
+    }
+
+    let test = "another_nodes_claim_blocks_the_address_until_a_later_renewal";
+    run_concurrently(test, &[V4, V6], |hosts, address| {
+        hosts.keep_neighbours();
+        let [mut owner, mut other] = ["a", "b"].map(|it| HolderProcess::start(hosts, it, address));
+        owner.add_node(hosts, "b");
+        owner.hold(1);
+        let mut client = hosts.connect_silently(address);
+        let watch = Watch::start(hosts, address);
+
+        let claimed_at = Instant::now();
+        other.hold(2);
+        watch.wait("the other node claims the address", hosts, |watch| {
+            watch.seen_after(FrameKind::Announcement, claimed_at) > 0
+        });
+        sleep(Duration::from_millis(100));
+        other.release();
+
+        sleep(Duration::from_secs(1));
+        let yielded_at = Instant::now();
+        owner.announce_again();
+        owner.confirm(1, claimed_at.elapsed() + Duration::from_secs(1));
+        sleep(Duration::from_millis(1_200));
+        let frames = watch.seen_after(FrameKind::Anything, yielded_at);
+        assert_eq!(frames, 0, "{address}: an earlier renewal proves nothing");
+
+        drop(watch); // its probes would correct the client's entry
+        owner.confirm(1, Duration::ZERO);
+        assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
+        owner.send_byte();
+        client.set_read_timeout(Some(SOON)).unwrap();
+        let mut byte = [0];
+        client.read_exact(&mut byte).unwrap();
+        assert_eq!(byte, *b"!", "{address}");
+    });
 }
 
 #[test]

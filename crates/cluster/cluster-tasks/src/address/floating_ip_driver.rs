@@ -310,6 +310,10 @@ impl FloatingIpDriver for FloatingIpHandle {
         self.commands.hold(token, until);
     }
 
+    fn confirm(&self, token: Token, sent_at: BootTime) {
+        self.provider.confirm(token, sent_at);
+    }
+
     fn stop(&self, token: Token, why: LeaseStopReason) -> BoxFuture<'static, ()> {
         let (done, stopped) = oneshot::channel();
         self.commands.stop(token, why, done);

@@ -39,6 +39,8 @@ const RELOAD_REASSIGNMENT_TIMEOUT: Duration = Duration::from_millis(300);
 pub trait FloatingIpDriver: Send + Sync + 'static {
     /// Serves the address under this token, no longer than `until`. Called again for every grant.
     fn hold(&self, token: Token, until: BootTime);
+    /// Notes that a renewal was granted, which was sent at this time.
+    fn confirm(&self, _token: Token, _sent_at: BootTime) {}
     /// Stops serving, as quickly as the reason requires. Completes when every socket of the token
     /// is closed and verified to be gone.
     fn stop(&self, token: Token, why: LeaseStopReason) -> BoxFuture<'static, ()>;
@@ -312,6 +314,11 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         input: LeaseClientInput,
         results: &mpsc::Sender<LeaseClientInput>,
     ) -> Option<u64> {
+        let lease_length = match input {
+            LeaseClientInput::Granted { lease, .. } => lease,
+            _ => self.timing.lease,
+        };
+
         let mut stop = None;
         for output in client.step(M::boot_now(), input) {
             match output {
@@ -330,6 +337,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
 
                     // Without a driver, `run` gives the token up after this step.
                     if let Some(ip_driver) = &self.ip_driver {
+                        ip_driver.confirm(token, until - lease_length);
                         ip_driver.hold(token, until);
                     }
                 }

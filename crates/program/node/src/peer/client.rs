@@ -29,12 +29,13 @@ use twinsite_consensus::PeerRefusal;
 use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
 use twinsite_consensus::{ConnectionRing, LogIndex, RING_SIZE_MAX, SilenceTimer};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
-use twinsite_model::Format;
+use twinsite_floating_ip::HardwareAddresses;
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
     ApplyResult, ClusterName, ClusterSpec, Incarnation, NodeId, Proposal, Revision, RoomKey,
     UpstreamName, WallTime, encoding,
 };
+use twinsite_model::{Format, HardwareAddress};
 use twinsite_rooms::{Gossip, RoomPin};
 
 /// Time without any response after which a connection to a near node is replaced. One timed-out
@@ -119,6 +120,7 @@ struct Inner {
     addresses: ArcSwap<BTreeMap<NodeId, SocketAddr>>,
     connections: Mutex<BTreeMap<(NodeId, CallPriority), Connection>>,
     public_addresses: PublicAddresses,
+    hardware_addresses: HardwareAddresses,
 }
 
 impl PeerClient {
@@ -134,6 +136,7 @@ impl PeerClient {
             addresses: ArcSwap::default(),
             connections: Mutex::default(),
             public_addresses: PublicAddresses::default(),
+            hardware_addresses: HardwareAddresses::default(),
         };
         let client = Self(Arc::new(inner));
         client.update(spec);
@@ -158,6 +161,9 @@ impl PeerClient {
             return;
         }
 
+        self.0
+            .hardware_addresses
+            .retain(|node| new.contains_key(node));
         if let Some(own) = new.get(&self.0.me) {
             let peers = new.values().map(SocketAddr::ip).collect();
             twinsite_connector::source::set_peers(own.ip(), peers);
@@ -184,6 +190,11 @@ impl PeerClient {
     /// pings.
     pub(crate) fn public_addresses(&self) -> &PublicAddresses {
         &self.0.public_addresses
+    }
+
+    /// Returns the hardware addresses that the nodes tell each other in their pings.
+    pub(crate) fn hardware_addresses(&self) -> &HardwareAddresses {
+        &self.0.hardware_addresses
     }
 
     /// Returns the round-trip time of the last ping that a node answered.
@@ -389,6 +400,10 @@ impl PeerClient {
             .iter()
             .filter_map(|text| text.parse().ok());
         self.0.public_addresses.set(to, addresses);
+
+        let hardware = answer.hardware_addresses.iter();
+        let hardware = hardware.filter_map(|bytes| bytes[..].try_into().ok().map(HardwareAddress));
+        self.0.hardware_addresses.set(to, hardware);
 
         Ok(PingResult {
             took: sent_at.elapsed(),

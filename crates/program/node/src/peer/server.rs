@@ -498,6 +498,7 @@ impl NodeService for NodePeerService {
 
         let public_addresses = handler.peers.public_addresses().of(handler.me);
         let public_addresses = public_addresses.iter().map(ToString::to_string).collect();
+        let hardware = handler.peers.hardware_addresses().of(handler.me);
         let state = self.raft().state();
         Ok(Response::new(pb::PingResponse {
             caller_incarnation: state.nodes.get(&caller).map(|known| known.incarnation.0),
@@ -506,6 +507,7 @@ impl NodeService for NodePeerService {
             wall_ms: TokioRuntime::wall_now().0,
             padding,
             public_addresses,
+            hardware_addresses: hardware.iter().map(|it| it.0.to_vec()).collect(),
         }))
     }
 }

@@ -10,19 +10,16 @@ mod removal;
 
 pub use removal::{installed_rules, remove_rules};
 
+use super::changes::TableChanges;
 use super::layers::UnblockWindow;
 use super::placement::{OWN_PREFIX, Placement};
 use super::rule_set::{Period, RuleSet};
 use super::rules::{DEADLINE, Rule, Table, UNBLOCKED_SET, before, tables};
+use super::second_gate::SecondGate;
 use crate::netlink::UNBLOCK_WINDOW_MAX;
 use crate::netlink::kernel::nftables::{self, Batch, Change};
 use crate::netlink::kernel::socket::is_errno;
-use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterProtoFamily;
-use netlink_packet_netfilter::nftables::{
-    DataAttribute, ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, SetElementAttribute,
-    SetElementList, SetElementMessage,
-};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::io;
@@ -68,6 +65,8 @@ pub(crate) struct Firewall {
     address: IpAddr,
     interface: String,
     tables: Arc<[Table]>,
+    /// Present while the address may be on its interface, if the kernel supports it.
+    second_gate: Option<SecondGate>,
     /// The changes for a window of the usual length.
     usual_window: Batch,
     rule_set: Arc<Mutex<RuleSet>>,
@@ -157,6 +156,7 @@ impl Firewall {
             address,
             interface: interface.to_owned(),
             tables: tables(address, interface, true).into(),
+            second_gate: None,
             usual_window: Batch::default(),
             rule_set: RuleSet::of_this_namespace()?,
             verified: None,
@@ -226,7 +226,7 @@ impl Firewall {
         let deadline = window.deadline.saturating_sub(DEADLINE_MARGIN);
         let replace = |table| {
             [
-                self.no_rules(table, DEADLINE),
+                self.changes(table).flush_chain(DEADLINE),
                 self.deadline(table, deadline),
             ]
         };
@@ -236,17 +236,37 @@ impl Firewall {
     }
 
     fn element_changes(&self, timeout: Option<Duration>) -> Batch {
-        let replace = |table: &Table| {
+        let replace = |table| {
+            let table = self.changes(table);
             [
-                self.no_elements(table),
-                (table.family, self.element(table, timeout), NLM_F_CREATE),
+                table.flush_set(UNBLOCKED_SET),
+                table.add_element(UNBLOCKED_SET, timeout),
             ]
         };
-        self.tables
-            .iter()
-            .flat_map(replace)
-            .collect::<Vec<_>>()
-            .into()
+        let first = self.tables.iter().flat_map(replace);
+        let second = self.second_gate.iter().flat_map(|it| it.window(timeout));
+        first.chain(second).collect::<Vec<_>>().into()
+    }
+
+    /// Adds the gate that outlasts a flush of the rules. Call it before the address is put on its
+    /// interface. Returns false if the kernel is too old.
+    pub(crate) fn add_second_gate(&mut self) -> io::Result<bool> {
+        if self.second_gate.is_none() {
+            self.second_gate = SecondGate::add(self.address, &mut self.rule_set.lock())?;
+            self.usual_window = self.element_changes(Some(UNBLOCK_WINDOW_MAX));
+        }
+        Ok(self.second_gate.is_some())
+    }
+
+    /// Removes that gate, which would block the address for another process too. Call it when the
+    /// address has left its interface.
+    pub(crate) fn remove_second_gate(&mut self) -> io::Result<()> {
+        if let Some(gate) = &self.second_gate {
+            gate.remove(&mut self.rule_set.lock())?;
+            self.second_gate = None;
+            self.usual_window = self.element_changes(Some(UNBLOCK_WINDOW_MAX));
+        }
+        Ok(())
     }
 
     /// Checks that the rules are complete, and records the period in which they were.
@@ -289,32 +309,11 @@ impl Firewall {
         self.rule(table, &before(deadline))
     }
 
-    fn no_rules(&self, table: &Table, chain: &str) -> Change {
-        let attributes = vec![
-            RuleAttribute::Table(self.table_name(table)),
-            RuleAttribute::Chain(self.placement.object(chain)),
-        ];
-        (
-            table.family,
-            NfTablesMessage::DeleteRule(RuleMessage { attributes }),
-            0,
-        )
-    }
-
-    fn no_elements(&self, table: &Table) -> Change {
-        (
-            table.family,
-            NfTablesMessage::DeleteSetElement(SetElementMessage {
-                attributes: self.set_named(table),
-            }),
-            0,
-        )
-    }
-
     fn block_changes(&self) -> Vec<Change> {
         self.tables
             .iter()
-            .flat_map(|table| [self.no_elements(table), self.no_rules(table, DEADLINE)])
+            .map(|table| self.changes(table))
+            .flat_map(|table| [table.flush_set(UNBLOCKED_SET), table.flush_chain(DEADLINE)])
             .collect()
     }
 
@@ -332,53 +331,15 @@ impl Firewall {
         nftables::comment(&format!("{} {}", rule.name, self.address))
     }
 
-    fn table_name(&self, table: &Table) -> String {
-        self.placement.table(table.family).to_owned()
-    }
-
-    fn set_named(&self, table: &Table) -> Vec<SetElementList> {
-        vec![
-            SetElementList::Table(self.table_name(table)),
-            SetElementList::Set(self.placement.object(UNBLOCKED_SET)),
-        ]
-    }
-
-    fn element(&self, table: &Table, timeout: Option<Duration>) -> NfTablesMessage {
-        let mut element = vec![SetElementAttribute::Key(DataAttribute::Value(
-            table.key.clone(),
-        ))];
-        element.extend(timeout.map(|timeout| {
-            // A timeout of zero would mean no timeout.
-            SetElementAttribute::Timeout(
-                u64::try_from(timeout.as_millis())
-                    .unwrap_or_default()
-                    .max(1),
-            )
-        }));
-
-        let mut attributes = self.set_named(table);
-        attributes.push(SetElementList::Elements(vec![ListAttribute::Element(
-            element,
-        )]));
-        NfTablesMessage::NewSetElement(SetElementMessage { attributes })
-    }
-
     fn rule(&self, table: &Table, rule: &Rule) -> Change {
-        let expressions = rule
-            .expressions
-            .iter()
-            .map(|it| ListAttribute::from(self.placement.resolve(it.clone())));
-        let attributes = vec![
-            RuleAttribute::Table(self.table_name(table)),
-            RuleAttribute::Chain(self.placement.object(rule.chain)),
-            RuleAttribute::Expressions(expressions.collect()),
-            RuleAttribute::UserData(self.comment(rule)),
-        ];
-        (
-            table.family,
-            NfTablesMessage::NewRule(RuleMessage { attributes }),
-            NLM_F_CREATE | NLM_F_APPEND,
-        )
+        self.changes(table).add_rule(rule, self.comment(rule))
+    }
+
+    const fn changes<'a>(&'a self, table: &'a Table) -> TableChanges<'a> {
+        TableChanges {
+            placement: &self.placement,
+            table,
+        }
     }
 }
 

@@ -20,9 +20,11 @@ use super::refresh_group::{self, Member, Membership, REFRESH_INTERVAL};
 use super::stale_sockets;
 use crate::clock::Lease;
 use crate::connection::ConnectionTuple;
+use crate::hardware_addresses::HardwareAddresses;
 use crate::netlink::address::AddressHandle;
 use crate::netlink::interface_address::InterfaceAddress;
 use crate::netlink::neighbours::announce::{AddressAnnouncer, LinkWatch, SendPermission};
+use crate::pause::look_for_pause;
 use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::net::IpAddr;
@@ -134,6 +136,7 @@ impl FirewallRefresher {
         place: InterfaceBinding,
         layers: Layers,
         earlier: EarlierConnections,
+        nodes: HardwareAddresses,
     ) -> io::Result<Self> {
         let (report_start, started) = oneshot::channel();
 
@@ -142,7 +145,7 @@ impl FirewallRefresher {
         let run = move || {
             raise_thread_priority();
             let (commands, receiver) = channel();
-            match Worker::start(place, layers, earlier, commands) {
+            match Worker::start(place, layers, earlier, nodes, commands) {
                 Ok((worker, handle)) => {
                     drop(report_start.send(Ok(handle)));
                     worker.run(&receiver);
@@ -222,6 +225,7 @@ struct Worker {
     place: InterfaceBinding,
     layers: Layers,
     earlier: EarlierConnections,
+    nodes: HardwareAddresses,
     interface_address: Arc<Mutex<InterfaceAddress>>,
     firewall: Firewall,
     shared: Arc<RefresherState>,
@@ -258,6 +262,7 @@ impl Worker {
         place: InterfaceBinding,
         layers: Layers,
         earlier: EarlierConnections,
+        nodes: HardwareAddresses,
         commands: Sender<WorkerCommand>,
     ) -> io::Result<(Self, FirewallRefresher)> {
         let (address, firewall) = take_over(&place)?;
@@ -277,6 +282,7 @@ impl Worker {
             place,
             layers,
             earlier,
+            nodes,
             interface_address: Arc::new(Mutex::new(interface_address)),
             firewall,
             shared,
@@ -353,6 +359,14 @@ impl Worker {
             self.firewall.rebuild()?;
         }
 
+        if self.layers.second_gate && !self.firewall.add_second_gate()? {
+            tracing::warn!(
+                ip = %self.place.address,
+                "this kernel lets other programs remove the rules that block the address; \
+                 upgrade it to Linux 5.13 or later"
+            );
+        }
+
         // The rules are complete now. Without this mark, `add_under_lease` would skip an address
         // that was unprotected.
         let mut interface_address = self.interface_address.lock();
@@ -410,10 +424,18 @@ impl Worker {
         // The number keeps late reports of this announcer from counting under a later lease.
         let holding_period = self.shared.reset_conflict();
 
+        // A stranger must not be able to block the address. Another node claims it only as owner.
+        let (nodes, claimed) = (self.nodes.clone(), lease.clone());
+        let on_claim = move |claimant| {
+            if nodes.contains(claimant) {
+                claimed.doubt();
+            }
+        };
+
         let permission = move || {
             if !lease.holds() {
                 SendPermission::Ended
-            } else if shared.unblocked.load(Ordering::Acquire) {
+            } else if shared.unblocked.load(Ordering::Acquire) && !lease.is_in_doubt() {
                 SendPermission::Granted
             } else {
                 SendPermission::Paused
@@ -423,7 +445,7 @@ impl Worker {
         let announcing = thread::Builder::new()
             .name("announcements".to_owned())
             .spawn(move || {
-                announcer.run(permission, earlier_connections, |foreign_host| {
+                announcer.run(permission, earlier_connections, on_claim, |foreign_host| {
                     conflict_state.record_conflict(holding_period, foreign_host, ip);
                 });
             })?;
@@ -480,16 +502,35 @@ impl Worker {
 
         holding.unblocked_at = Instant::now();
         let lease = holding.lease.clone();
-        let unblocked = if lease.holds() {
-            self.unblock_once(&lease)
-        } else {
+        look_for_pause();
+
+        let unblocked = if !lease.holds() {
             self.block().map(|()| false)
+        } else if lease.is_in_doubt() {
+            self.close_window().map(|()| false)
+        } else {
+            self.unblock_once(&lease)
         };
         match unblocked {
             Ok(true) => self.join_group(&lease),
             Ok(false) => {}
             Err(error) => self.set_error(ErrorSource::Unblock, Some(error.to_string())),
         }
+    }
+
+    /// Blocks the address until the next window. Its lease and its connections stay.
+    fn close_window(&self) -> io::Result<()> {
+        if !self.shared.unblocked.swap(false, Ordering::AcqRel) {
+            return Ok(());
+        }
+
+        let blocked = self.firewall.block();
+        tracing::warn!(
+            ip = %self.place.address,
+            "this machine was paused, or another node claims the floating IP; it is blocked until \
+             the next renewal of its lease"
+        );
+        blocked
     }
 
     /// Leaves the next refreshes to the group. This thread keeps them if the group cannot start.
@@ -558,7 +599,7 @@ impl Worker {
             .lock()
             .mark_unprotected_and_remove()?;
 
-        match has_complete_rules {
+        let restored = match has_complete_rules {
             Ok(true) => Ok(()),
             // Without the rules, sockets that close now would send packets: an IPv6 socket does so
             // even without its address.
@@ -572,7 +613,8 @@ impl Worker {
                 );
                 Ok(())
             }
-        }
+        };
+        self.firewall.remove_second_gate().and(restored)
     }
 
     /// Blocks the address, removes it even if blocking failed, and verifies the removal.

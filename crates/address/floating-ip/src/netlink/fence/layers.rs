@@ -26,14 +26,18 @@ pub enum Layer {
     Deadline,
     /// The lifetime of the address.
     Lifetime,
+    /// A copy of the element, in a table that no other program can remove.
+    SecondGate,
 }
 
 /// The enabled layers: all of them, except in the tests of single layers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "the layers are independent")]
 pub(crate) struct Layers {
     element: bool,
     deadline: bool,
     lifetime: bool,
+    pub(crate) second_gate: bool,
 }
 
 impl Layers {
@@ -41,6 +45,7 @@ impl Layers {
         element: true,
         deadline: true,
         lifetime: true,
+        second_gate: true,
     };
 
     pub(crate) fn only(layers: &[Layer]) -> Self {
@@ -49,11 +54,12 @@ impl Layers {
             element: has(Layer::Element),
             deadline: has(Layer::Deadline),
             lifetime: has(Layer::Lifetime),
+            second_gate: has(Layer::SecondGate),
         }
     }
 
     /// Returns the window for which the address may be unblocked now; `None` if the lease has
-    /// expired or is about to.
+    /// expired, is about to, or is in doubt.
     pub(crate) fn window(self, lease: &Lease) -> Option<UnblockWindow> {
         // Read the wall clock first, so that a stall between the two reads makes the deadline
         // earlier.
@@ -61,7 +67,7 @@ impl Layers {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         let rest = remaining(lease);
-        if rest < REMAINING_LEASE_MIN {
+        if rest < REMAINING_LEASE_MIN || lease.is_in_doubt() {
             return None;
         }
 

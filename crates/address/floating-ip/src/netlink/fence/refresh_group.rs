@@ -4,11 +4,12 @@
 //! the square of the addresses.
 //!
 //! The group handles only the regular case. It returns an address to its own thread
-//! (`firewall_refresher.rs`) when the lease ends, another program changes a rule, or a transaction
-//! fails.
+//! (`firewall_refresher.rs`) when the lease ends or is in doubt, another program changes a rule,
+//! or a transaction fails.
 
 use super::firewall::{Firewall, unblock_together};
 use super::layers::UnblockWindow;
+use crate::pause::look_for_pause;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -84,6 +85,8 @@ fn run() {
     raise_thread_priority();
     loop {
         thread::sleep(REFRESH_INTERVAL);
+        look_for_pause();
+
         let mut group = GROUP.lock();
         if group.members.is_empty() {
             group.has_thread = false;

@@ -12,8 +12,8 @@ use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage, NfTablesMessa
 use netlink_packet_netfilter::{NetfilterMessageInner, NetfilterProtoFamily};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -52,6 +52,8 @@ pub(crate) struct RuleSet {
     leftovers: Option<BTreeMap<String, IpAddr>>,
     /// The deadline in the rules of each unblocked address, if it was written in this period.
     pub(crate) deadlines: BTreeMap<String, u64>,
+    /// The names of the tables that `second_gate.rs` has created. They last as long as the socket.
+    pub(super) second_gates: BTreeSet<String>,
 }
 
 impl RuleSet {
@@ -67,6 +69,7 @@ impl RuleSet {
                 installations: BTreeMap::new(),
                 leftovers: None,
                 deadlines: BTreeMap::new(),
+                second_gates: BTreeSet::new(),
             }))),
         }))
     }

@@ -22,6 +22,8 @@ use std::net::IpAddr;
 
 /// The set that contains the address while it is unblocked.
 pub(crate) const UNBLOCKED_SET: &str = "lit";
+/// The set of the addresses to which the rules of [`tables_of_held`] apply.
+pub(crate) const HELD_SET: &str = "held";
 /// Start of the name of a relay's device.
 pub(crate) const RELAY_PREFIX: &str = "twrelay";
 /// The chain that accepts packets until a deadline. The tables here leave the chain empty.
@@ -170,7 +172,7 @@ pub(crate) struct Rule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Table {
     pub(crate) family: NetfilterProtoFamily,
-    /// The set's only possible element: the address in network byte order.
+    /// The address in network byte order, as an element of a set.
     pub(crate) key: Vec<u8>,
     pub(crate) key_type: u32,
     pub(crate) chains: Vec<Chain>,
@@ -184,33 +186,58 @@ pub(crate) fn is_base_chain(name: &str) -> bool {
 /// Returns all tables for an address on an interface. With `egress` (since Linux 5.16) they also
 /// drop raw frames, such as a gratuitous ARP from a process that froze before sending it.
 pub(crate) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Table> {
+    let egress = egress.then(|| HookPoint::Egress(interface.to_owned()));
+    tables_with(address, egress, &equals(&octets(address)))
+}
+
+/// Returns tables for all addresses in [`HELD_SET`] that have the IP version of this one. They have
+/// no deadline, because the addresses share their chains. They belong to no interface, so they do
+/// not see raw frames.
+pub(crate) fn tables_of_held(address: IpAddr) -> Vec<Table> {
+    let mut tables = tables_with(address, None, &is_in(HELD_SET));
+    for table in &mut tables {
+        table.rules.push(Rule {
+            chain: DEADLINE,
+            name: "no deadline",
+            expressions: vec![verdict(Verdict::Other(NF_ACCEPT), None)],
+        });
+    }
+    tables
+}
+
+/// `is_gated` selects the addresses whose packets are led to a [`gate`].
+fn tables_with(address: IpAddr, egress: Option<HookPoint>, is_gated: &Expressions) -> Vec<Table> {
+    let key = octets(address);
+    if address.is_ipv6() {
+        return vec![ipv6(key, is_gated)];
+    }
+
+    let mut tables = vec![ipv4(key.clone(), is_gated)];
+    let arp_hooks = [HookPoint::ArpOutput].into_iter().chain(egress);
+    tables.extend(arp_hooks.map(|hook_point| arp(key.clone(), hook_point, is_gated)));
+    tables
+}
+
+fn octets(address: IpAddr) -> Vec<u8> {
     match address {
-        IpAddr::V4(address) => {
-            let key = address.octets().to_vec();
-            let egress = egress.then(|| HookPoint::Egress(interface.to_owned()));
-            let arp_hooks = [Some(HookPoint::ArpOutput), egress].into_iter().flatten();
-            let arp = arp_hooks
-                .map(|hook_point| arp(key.clone(), hook_point))
-                .collect::<Vec<_>>();
-            std::iter::once(ipv4(key)).chain(arp).collect()
-        }
-        IpAddr::V6(address) => vec![ipv6(address.octets().to_vec())],
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
     }
 }
 
 /// Returns the table that leads all packets from and to an IPv4 address through a [`gate`]. `key`
 /// is the address in network byte order.
-fn ipv4(key: Vec<u8>) -> Table {
+fn ipv4(key: Vec<u8>, is_gated: &Expressions) -> Table {
     // An `Inet` table sees both IP versions, and a field's offset is valid for only one.
     let is_ipv4 = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV4])];
     let from_address = [
         &is_ipv4[..],
-        &[load(IPV4_SOURCE), equals(&key), jump("gate-out")],
+        &[load(IPV4_SOURCE), is_gated.clone(), jump("gate-out")],
     ]
     .concat();
     let to_address = [
         &is_ipv4[..],
-        &[load(IPV4_DESTINATION), equals(&key), jump("gate-in")],
+        &[load(IPV4_DESTINATION), is_gated.clone(), jump("gate-in")],
     ]
     .concat();
 
@@ -265,8 +292,8 @@ fn ipv4(key: Vec<u8>) -> Table {
 /// Gates all ARP with the address as its sender. Otherwise an open socket on a blocked host would
 /// announce the address when it resolves its peer. The kernel's ARP is gated on all interfaces,
 /// because it answers on each for all addresses.
-fn arp(key: Vec<u8>, hook_point: HookPoint) -> Table {
-    let sender = [load(ARP_SENDER), equals(&key), jump("gate-out")];
+fn arp(key: Vec<u8>, hook_point: HookPoint, is_gated: &Expressions) -> Table {
+    let sender = [load(ARP_SENDER), is_gated.clone(), jump("gate-out")];
 
     // The egress hook sees frames of every protocol, so its rule must select ARP first.
     let (family, expressions) = match hook_point {
@@ -312,7 +339,7 @@ fn arp(key: Vec<u8>, hook_point: HookPoint) -> Table {
 /// Returns the table that leads all packets from and to an IPv6 address through a [`gate`]. It also
 /// gates the neighbour discovery messages that claim the address. `key` is the address in network
 /// byte order.
-fn ipv6(key: Vec<u8>) -> Table {
+fn ipv6(key: Vec<u8>, is_gated: &Expressions) -> Table {
     let is_ipv6 = [meta(MetaKey::Nfproto), equals(&[NFPROTO_IPV6])];
     let neighbour = |kind| {
         let icmp = [
@@ -325,7 +352,7 @@ fn ipv6(key: Vec<u8>) -> Table {
     };
     // An advertisement claims the address in its target field. Its source may be another address of
     // this host, which the rule for the source would miss.
-    let targets_address = [load(ND_TARGET), equals(&key), jump("gate-target")];
+    let targets_address = [load(ND_TARGET), is_gated.clone(), jump("gate-target")];
     let advertised = [&neighbour(NEIGHBOUR_ADVERTISEMENT)[..], &targets_address].concat();
 
     // Duplicate address detection uses the unspecified source address. A solicitation from another
@@ -340,13 +367,13 @@ fn ipv6(key: Vec<u8>) -> Table {
     .concat();
     let from_address = [
         &is_ipv6[..],
-        &[load(IPV6_SOURCE), equals(&key), jump("gate-out")],
+        &[load(IPV6_SOURCE), is_gated.clone(), jump("gate-out")],
     ]
     .concat();
 
     let to_address = [
         &is_ipv6[..],
-        &[load(IPV6_DESTINATION), equals(&key), jump("gate-in")],
+        &[load(IPV6_DESTINATION), is_gated.clone(), jump("gate-in")],
     ]
     .concat();
 
@@ -437,16 +464,11 @@ pub(crate) fn accept_on_relay(interface: MetaKey) -> Vec<Expressions> {
 
 /// Passes a packet if its address is in the set and the deadline has not passed.
 fn gate(chain: &'static str, place: PacketField) -> [Rule; 2] {
-    let lookup = Expressions::Lookup(vec![
-        Lookup::Set(UNBLOCKED_SET.to_owned()),
-        Lookup::SourceRegister(REGISTER),
-    ]);
-
     [
         Rule {
             chain,
             name: "light",
-            expressions: vec![load(place), lookup, jump(DEADLINE)],
+            expressions: vec![load(place), is_in(UNBLOCKED_SET), jump(DEADLINE)],
         },
         Rule {
             chain,
@@ -509,6 +531,14 @@ pub(crate) fn meta(key: MetaKey) -> Expressions {
 /// Continues the rule only if `REGISTER` begins with these bytes.
 pub(crate) fn equals(value: &[u8]) -> Expressions {
     compare(Operator::Equal, value.to_vec())
+}
+
+/// Continues the rule only if `REGISTER` has an element of this set.
+fn is_in(set: &str) -> Expressions {
+    Expressions::Lookup(vec![
+        Lookup::Set(set.to_owned()),
+        Lookup::SourceRegister(REGISTER),
+    ])
 }
 
 pub(crate) fn compare(operator: Operator, value: Vec<u8>) -> Expressions {

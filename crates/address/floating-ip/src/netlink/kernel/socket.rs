@@ -21,16 +21,22 @@ const ALIGNMENT: usize = 4;
 /// A socket to one kernel subsystem.
 pub(crate) struct NetlinkSocket {
     socket: Socket,
+    number: u32,
 }
 
 impl NetlinkSocket {
     /// Opens the socket; `protocol` is one of `netlink_sys::protocols`.
     pub(crate) fn open(protocol: isize) -> io::Result<Self> {
         let mut socket = Socket::new(protocol)?;
-        socket.bind_auto()?;
+        let number = socket.bind_auto()?.port_number();
         socket.connect(&SocketAddr::new(0, 0))?;
         socket.set_non_blocking(true)?;
-        Ok(Self { socket })
+        Ok(Self { socket, number })
+    }
+
+    /// Returns the kernel's number for this socket.
+    pub(crate) const fn number(&self) -> u32 {
+        self.number
     }
 
     /// Opens a `NETLINK_ROUTE` socket on which the kernel filters dumps, such as by routing table.

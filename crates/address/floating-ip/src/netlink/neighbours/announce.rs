@@ -10,6 +10,7 @@ use super::arp_socket::ArpSubscription;
 use super::conflict::ConflictDetector;
 use super::tickle::{StaleConnections, TickleSender};
 use crate::netlink::address::Interface;
+use crate::pause::look_for_pause;
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
@@ -156,7 +157,7 @@ impl AnnouncementSchedule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SendPermission {
     Granted,
-    /// The address is blocked under a valid lease, as during a repair of the firewall rules.
+    /// The address is blocked under a valid lease, during a repair of the rules or a doubt.
     Paused,
     /// The lease has ended, and the announcer stops.
     Ended,
@@ -191,12 +192,15 @@ impl AddressAnnouncer {
     /// returns or changes, because switches and neighbours may have lost the address or know an old
     /// hardware address.
     ///
+    /// `on_claim` receives each host that claims the address, before this host answers the claim.
+    ///
     /// `report_conflict` receives the other host that answers for the address, or `None` if there
     /// is none. A conflict raises an alarm for the operator, and this host keeps the address.
     pub(crate) fn run(
         mut self,
         permission: impl Fn() -> SendPermission,
         orphans: StaleConnections,
+        on_claim: impl Fn(HardwareAddress),
         report_conflict: impl Fn(Option<HardwareAddress>),
     ) {
         let taken_over_at = Instant::now();
@@ -209,6 +213,13 @@ impl AddressAnnouncer {
             .and_then(|hardware| self.open_detector(hardware));
 
         loop {
+            // This comes first, because a successor's claim withdraws the permission.
+            for claimant in detector.iter_mut().flat_map(|it| self.claimants(it)) {
+                on_claim(claimant);
+                // One frame is enough to lead the router to the other host.
+                self.link.request_announcement();
+            }
+
             let unblocked = match permission() {
                 SendPermission::Granted => true,
                 SendPermission::Paused => false,
@@ -255,7 +266,8 @@ impl AddressAnnouncer {
             let is_probe_due = is_scheduled && schedule.start.elapsed() >= FIRST_PROBE_DELAY;
             if unblocked
                 && let Some(detector) = &mut detector
-                && let Err(error) = check_for_conflicts(detector, &self.link, is_probe_due)
+                && (is_probe_due || detector.is_probe_due())
+                && let Err(error) = detector.send_probe()
             {
                 tracing::debug!(
                     ip = %self.address,
@@ -306,31 +318,25 @@ impl AddressAnnouncer {
         detector.inspect_err(failed).ok()
     }
 
+    fn claimants(&self, detector: &mut ConflictDetector) -> Vec<HardwareAddress> {
+        detector.receive().unwrap_or_else(|error| {
+            tracing::debug!(ip = %self.address, %error, "reading claims of a floating IP failed");
+            Vec::new()
+        })
+    }
+
     /// Sends one announcement. Preparation may be slow, so `may_send` is checked immediately before
     /// each frame.
     fn announce(&self, hardware: [u8; 6], may_send: &dyn Fn() -> bool) -> io::Result<()> {
+        // After a pause, this thread may run before the next refresh of the window.
+        let may_send = || {
+            look_for_pause();
+            may_send()
+        };
         match self.address {
-            IpAddr::V4(address) => gratuitous_arp(address, self.index, hardware, may_send),
-            IpAddr::V6(address) => advertise(address, self.index, hardware, may_send),
+            IpAddr::V4(address) => gratuitous_arp(address, self.index, hardware, &may_send),
+            IpAddr::V6(address) => advertise(address, self.index, hardware, &may_send),
         }
-    }
-}
-
-/// Reads the detector's messages, and requests an announcement if another host claims the address.
-/// Sends a probe if `is_due` is set, or if the detector needs one.
-fn check_for_conflicts(
-    detector: &mut ConflictDetector,
-    link: &LinkWatch,
-    is_due: bool,
-) -> io::Result<()> {
-    // One frame is enough to lead the router to the other host.
-    if detector.receive()? {
-        link.request_announcement();
-    }
-    if is_due || detector.is_probe_due() {
-        detector.send_probe()
-    } else {
-        Ok(())
     }
 }
 

@@ -102,9 +102,9 @@ impl ConflictDetector {
         self.conflict_candidate.suspect.is_some() && self.conflicting_host().is_none()
     }
 
-    /// Processes the received messages. Returns whether another host has claimed the address.
-    pub(crate) fn receive(&mut self) -> io::Result<bool> {
-        let mut is_claimed = false;
+    /// Processes the received messages. Returns the other hosts that have claimed the address.
+    pub(crate) fn receive(&mut self) -> io::Result<Vec<HardwareAddress>> {
+        let mut claimants = Vec::new();
         let senders = match &self.socket {
             ReplySource::Arp(address, messages) => messages
                 .take()?
@@ -124,10 +124,10 @@ impl ConflictDetector {
             };
             if !is_ours(sender) {
                 self.conflict_candidate.reply_received(sender);
-                is_claimed = true;
+                claimants.push(sender);
             }
         }
-        Ok(is_claimed)
+        Ok(claimants)
     }
 
     /// The other host that answers for the address, if confirmed.

@@ -52,14 +52,10 @@ pub(crate) fn leased_deps(
             // `earlier` looks up the connections that were open at earlier owners, and are lost
             // now. The provider makes their clients reconnect when it takes the address.
             let earlier = connections::inherited_connections(&spec.name, address, shared);
-            Arc::new(Netlink::new(
-                &spec.name,
-                address,
-                interface,
-                &spec.ports,
-                new_acceptor,
-                earlier,
-            ))
+            let ports = &spec.ports;
+            let netlink =
+                Netlink::new(&spec.name, address, interface, ports, new_acceptor, earlier);
+            Arc::new(netlink.yielding_to(shared.node.peers.hardware_addresses().clone()))
         }
         // A loopback address needs no interface: listening on it is enough.
         None => Arc::new(Loopback::new(address, &spec.ports, new_acceptor)),

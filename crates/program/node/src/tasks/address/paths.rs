@@ -18,7 +18,8 @@ use std::time::Instant;
 use traffic::TrafficMeter;
 use twinsite_cluster_tasks::{HostNetwork, HostSurvey};
 use twinsite_floating_ip::{
-    ClientPath, NetworkReading, host_networks, is_beyond_router, local_address, public_addresses,
+    ClientPath, NetworkReading, host_networks, is_beyond_router, local_address,
+    own_hardware_addresses, public_addresses,
 };
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{ClusterSpec, InterfaceName, NodeId};
@@ -94,6 +95,8 @@ impl HostNetwork for KernelNetwork {
             networks = host_networks();
             // The other nodes learn these addresses from this node's responses to their pings.
             nodes_addresses.set(self.shared.node.me, public_addresses());
+            let hardware = self.shared.node.peers.hardware_addresses();
+            hardware.set(self.shared.node.me, own_hardware_addresses());
             self.load.measure(Instant::now());
         }
 

@@ -8,25 +8,16 @@ use super::removal::note_installation;
 use crate::netlink::fence::placement::Placement;
 use crate::netlink::fence::rule_label::RuleLabel;
 use crate::netlink::fence::rule_set::{Installation, RuleSet};
-use crate::netlink::fence::rules::{
-    Chain, DEADLINE, HookPoint, Table, UNBLOCKED_SET, is_base_chain,
-};
+use crate::netlink::fence::rules::{Chain, DEADLINE, Table, UNBLOCKED_SET, is_base_chain};
 use crate::netlink::kernel::nftables::{self, Change};
 use crate::netlink::kernel::socket::is_errno;
 use netlink_packet_core::NLM_F_CREATE;
 use netlink_packet_netfilter::NetfilterProtoFamily;
-use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, DevHookNumber, Hook, HookNumber, InetHookNumber, NfTablesMessage,
-    RuleAttribute, RuleMessage, SetAttribute, SetFlags, SetMessage,
-};
+use netlink_packet_netfilter::nftables::{NfTablesMessage, RuleAttribute, RuleMessage};
 use rustix::io::Errno;
 use std::io;
 use std::net::IpAddr;
 
-/// `include/uapi/linux/netfilter_arp.h`.
-const NF_ARP_OUT: u32 = 1;
-/// Ahead of other filters, so that they never see packets of a blocked address (`NF_IP_PRI_RAW`).
-const PRIORITY: i32 = -300;
 /// The families in which this program may have tables.
 pub(super) const FAMILIES: [NetfilterProtoFamily; 3] = [
     NetfilterProtoFamily::Inet,
@@ -150,24 +141,34 @@ impl Firewall {
 
         // Create the table first, so that deleting it cannot fail.
         let delete = (table.family, NfTablesMessage::DeleteTable(name()), 0);
-        let chains = table.chains.iter().map(|chain| self.chain(table, chain));
-        [create(), delete, create(), self.set(table)]
-            .into_iter()
-            .chain(chains)
-            .collect()
+        let changes = self.changes(table);
+        let chains = table.chains.iter().map(|chain| changes.add_chain(chain));
+        [
+            create(),
+            delete,
+            create(),
+            changes.add_set(UNBLOCKED_SET, 1),
+        ]
+        .into_iter()
+        .chain(chains)
+        .collect()
     }
 
     /// Returns the changes for an empty set and empty chains in a shared table. They keep the other
     /// addresses.
     fn join_table(&self, table: &Table, rules: &[RuleLabel]) -> Vec<Change> {
         let mut changes = leave_base_chains(table.family, rules, self.address);
-        changes.extend([self.set(table), self.no_elements(table)]);
+        let shared = self.changes(table);
+        changes.extend([
+            shared.add_set(UNBLOCKED_SET, 1),
+            shared.flush_set(UNBLOCKED_SET),
+        ]);
         for chain in table
             .chains
             .iter()
             .filter(|chain| chain.hook_point.is_none())
         {
-            changes.extend([self.chain(table, chain), self.no_rules(table, chain.name)]);
+            changes.extend([shared.add_chain(chain), shared.flush_chain(chain.name)]);
         }
         changes
     }
@@ -255,53 +256,6 @@ impl Firewall {
             }
         }
         Ok(true)
-    }
-
-    fn set(&self, table: &Table) -> Change {
-        let length = u32::try_from(table.key.len()).unwrap_or_default();
-        let attributes = vec![
-            SetAttribute::Table(self.table_name(table)),
-            SetAttribute::Name(self.placement.object(UNBLOCKED_SET)),
-            SetAttribute::Flags(SetFlags::Timeout),
-            SetAttribute::KeyType(table.key_type),
-            SetAttribute::KeyLen(length),
-            SetAttribute::Id(1),
-        ];
-        (
-            table.family,
-            NfTablesMessage::NewSet(SetMessage { attributes }),
-            NLM_F_CREATE,
-        )
-    }
-
-    fn chain(&self, table: &Table, chain: &Chain) -> Change {
-        let mut attributes = vec![
-            ChainAttribute::Table(self.table_name(table)),
-            ChainAttribute::Name(self.placement.object(chain.name)),
-        ];
-
-        if let Some(hook_point) = &chain.hook_point {
-            let mut hook = match hook_point {
-                HookPoint::Input => vec![Hook::Number(InetHookNumber::LocalIn.into())],
-                HookPoint::Output => vec![Hook::Number(InetHookNumber::LocalOut.into())],
-                HookPoint::ArpOutput => vec![Hook::Number(HookNumber::Other(NF_ARP_OUT))],
-                HookPoint::Egress(interface) => {
-                    vec![
-                        Hook::Number(DevHookNumber::Egress.into()),
-                        Hook::NetDeviceName(interface.clone()),
-                    ]
-                }
-            };
-            hook.push(Hook::Priority(PRIORITY.cast_unsigned()));
-            attributes.push(ChainAttribute::Hook(hook));
-            attributes.push(ChainAttribute::Type("filter".to_owned()));
-        }
-
-        (
-            table.family,
-            NfTablesMessage::NewChain(ChainMessage { attributes }),
-            NLM_F_CREATE,
-        )
     }
 }
 

@@ -5,6 +5,8 @@ use crate::clock::{Lease, boot_now};
 use crate::netlink::fence::layers::{Layer, Layers};
 use crate::netlink::fence::rule_set::read_generation;
 use crate::netlink::kernel::socket::NetlinkSocket;
+use netlink_packet_core::NLM_F_CREATE;
+use netlink_packet_netfilter::nftables::{NfTablesMessage, RuleAttribute, RuleMessage};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
