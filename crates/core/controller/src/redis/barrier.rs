@@ -3,6 +3,7 @@
 
 use super::fitness::is_fit;
 use super::servers::{is_at_owner, last_busy, owner_access, owner_contact, server, servers};
+use crate::evidence::contact::Contact;
 use crate::evidence::view::View;
 use crate::report::{BarrierView, DeputyWord, RedisAccess, RedisRole, RedisServerView};
 use std::collections::BTreeMap;
@@ -273,8 +274,10 @@ fn holds_up_writes(
             .is_some_and(|it| is_fit(view, node, it) && is_candidate(view, primary, (node, it)));
     let is_with_clients = is_at_owner(view, node) && !is_at_owner(view, primary.node);
 
-    match owner_contact(view).heard() {
-        Some(owner) if could_take_over && is_with_clients => {
+    match owner_contact(view) {
+        // The leader is new, or is itself beyond the cut. It will soon know, or hand over.
+        Contact::Awaited { .. } if is_with_clients && super::is_automatic(view) => false,
+        Contact::Heard(owner) if could_take_over && is_with_clients => {
             let is_cut_off = owner.redis.endpoint_waits
                 || matches!(
                     owner_access(view, primary.node),

@@ -76,3 +76,19 @@ fn waiting_writes_beyond_a_cut_bring_the_primary_to_an_idle_owner() {
     cluster.run_until("the takeover", |cluster| is_primary(cluster, GRA_1));
     assert_eq!(cluster.core.state.redis.moves.back().unwrap().loss, None);
 }
+
+#[test]
+fn a_leader_that_awaits_the_owner_keeps_the_candidate_at_its_site() {
+    let mut cluster = synchronous(apart());
+    cluster
+        .redis
+        .unreached
+        .extend([(GRA_1, SBG_1), (SBG_1, GRA_1)]);
+    cluster.redis.stalls.insert((SBG_1, GRA_1));
+    let late = cluster.now + Duration::from_millis(100);
+    cluster.reports_from.insert(GRA_1, late);
+    cluster.elect();
+
+    cluster.run_until("the takeover", |cluster| is_primary(cluster, GRA_1));
+    assert_eq!(cluster.core.state.redis.moves.back().unwrap().loss, None);
+}
