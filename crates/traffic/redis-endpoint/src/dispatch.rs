@@ -5,8 +5,10 @@
 //! blocking commands, because Redis ties those to a connection. A transaction is collected here,
 //! and sent as one block at `EXEC`.
 
+mod connection_commands;
+mod transaction;
+
 use crate::commands::{CommandClass, LocalCommand, TransactionCommand};
-use crate::connection_commands::ClientSession;
 use crate::frame::{CommandArguments, Protocol, bulk};
 use crate::outbox::{Flush, Outbox};
 use crate::queries::Query;
@@ -15,12 +17,13 @@ use crate::request::{QueryReply, Request};
 use crate::server_connection::ServerConnection;
 use crate::server_connections::ServerConnections;
 use crate::subscriber::Subscriber;
-use crate::transaction::Transaction;
 use crate::watch::Watch;
 use bytes::Bytes;
+use connection_commands::ClientSession;
 use std::rc::Rc;
 use std::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use transaction::Transaction;
 
 /// The state of one client's connection.
 pub(crate) struct Dispatcher {

@@ -4,7 +4,6 @@ mod barrier;
 mod blocking;
 mod client;
 mod commands;
-mod connection_commands;
 mod counts;
 mod dispatch;
 mod frame;
@@ -25,7 +24,6 @@ mod server_connections;
 mod stale_cache;
 mod subscriber;
 mod subscriptions;
-mod transaction;
 mod watch;
 
 pub use counts::RedisEndpointStats;

@@ -162,7 +162,7 @@ const TEST_GROUPS: [TestGroup; 21] = [
     ),
     once(Part::Packages, &["operation::package"], 3),
     once(Part::Packages, &["operation::playbooks"], 2),
-    once(Part::Packages, &["operation::lifecycle"], 18),
+    once(Part::Packages, &["operation::lifecycle"], 13),
 ];
 
 /// These tests run in simulated time.
