@@ -26,11 +26,13 @@ struct Report {
 }
 
 impl Report {
-    /// Whether a crash has interrupted a transaction of RQ. Its worker then exits, as with a plain
-    /// Redis.
-    fn has_lost_a_transaction(&self) -> bool {
+    /// Whether a crash has interrupted a busy worker of RQ. That worker exits, as with a plain
+    /// Redis, because RQ reconnects only while it waits for a job.
+    fn was_interrupted_in_a_job(&self) -> bool {
         let errors = self.errors.concat();
-        errors.contains("rq/worker") && errors.contains("in _execute_transaction")
+        let has_lost_a_reply = errors.contains("in _execute_transaction")
+            || errors.contains("ConnectionError: Connection closed by server");
+        errors.contains("rq/worker") && has_lost_a_reply && !errors.contains("in dequeue_any")
     }
 
     fn is_flawless(&self) -> bool {
@@ -112,7 +114,7 @@ mod sample {
         lab.kill(&ProcessName::ManagedRedis(primary.clone()));
         lab.wait_for_primary(&lab.other(&primary));
         assert_reports(&mut programs, "killed primary", |report| {
-            report.is_working || report.has_lost_a_transaction()
+            report.is_working || report.was_interrupted_in_a_job()
         });
 
         drop(programs);

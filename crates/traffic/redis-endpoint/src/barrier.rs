@@ -8,6 +8,7 @@
 mod markers;
 
 use crate::counts::{CommandCounters, add};
+use crate::frame::Scanner;
 use crate::outbox::Flush;
 use crate::request::{Request, ServerTag, UNKNOWN_OUTCOME};
 use crate::route::{BarrierRoute, ConnectedRoute, Permit, Route};
@@ -46,6 +47,12 @@ struct HeldWrite {
 }
 
 impl HeldWrite {
+    /// Whether one of the replies is a count other than zero.
+    fn reports_change(&self) -> bool {
+        let mut replies = Scanner::of_answers().messages(&self.replies);
+        replies.any(|reply| reply.starts_with(b":") && reply != b":0\r\n")
+    }
+
     fn bytes(&self) -> usize {
         self.request.message.len() + self.replies.len()
     }
@@ -167,8 +174,10 @@ impl Barrier {
             return;
         }
 
-        // The fate of these writes is that of commands whose replies were lost.
-        for write in self.take(|_| true).into_iter().rev() {
+        // The fate of these writes is that of commands whose replies were lost. But if a write has
+        // changed nothing, its repetition may report that too.
+        for mut write in self.take(|_| true).into_iter().rev() {
+            write.request.may_have_run |= write.reports_change();
             match write.connection.upgrade() {
                 Some(connection) if !write.request.once => connection.repeat(write.request),
                 _ => self.fail_as_unknown(write.request),

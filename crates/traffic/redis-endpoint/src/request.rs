@@ -33,7 +33,7 @@ pub(crate) struct Request {
     pub(crate) once: bool,
     /// Whether one of the commands may change data. A published message does not.
     pub(crate) may_write: bool,
-    /// Whether the request was sent on a connection that ended without its reply.
+    /// Whether an earlier run may have changed data, because its reply was lost or reported a change.
     pub(crate) may_have_run: bool,
     kind: RequestKind,
     pub(crate) received_at: Instant,

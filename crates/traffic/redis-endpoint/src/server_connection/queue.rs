@@ -221,8 +221,7 @@ impl Queue {
 
     /// Puts an answered write back at the front. While other requests are under way, it waits for
     /// the end of their connection.
-    pub(super) fn recall(&mut self, mut write: Request) {
-        write.may_have_run = true;
+    pub(super) fn recall(&mut self, write: Request) {
         if self.is_awaiting() {
             self.recalled.push_front(write.rest());
         } else {

@@ -189,6 +189,28 @@ fn after_a_failover_a_held_write_is_repeated_or_fails() {
     assert_eq!(direct(&next).line("MGET a n"), "later $-1");
 }
 
+/// RQ's heartbeat expires a missing key, and its worker exits after an error.
+#[test]
+fn a_repeated_write_may_report_no_change_if_its_first_run_made_none() {
+    let Some((primary, _replica, endpoint)) = with_frozen_replica(options()) else {
+        return;
+    };
+    let next = Redis::start().unwrap();
+    let mut without_effect = endpoint.client();
+    without_effect.send(&["EXPIRE", "missing", "60"]);
+    direct(&primary).wait_until("INFO commandstats", |info| info.contains("cmdstat_expire"));
+    let mut with_effect = write(&endpoint, "DEL first", ("EXISTS first", ":0"));
+
+    revoke(&endpoint);
+    endpoint.route.send_replace(route(&next, 2, &[], false));
+    assert_eq!(without_effect.receive(), ":0");
+    assert!(
+        with_effect
+            .receive()
+            .contains("unknown whether this was done")
+    );
+}
+
 #[test]
 fn a_hand_over_carries_a_held_write_along() {
     let Some((old, new)) = pair() else { return };
