@@ -1,5 +1,6 @@
 //! The listener of one socket address: a task that passes every connection to a handler.
 
+use crate::netlink::handshakes::finish_handshakes;
 use crate::provider::{AddressProviderError, ConnectionAcceptor};
 use rustix::net::{SocketFlags, acceptfrom_with};
 use socket2::{Domain, SockFilter, SockRef, Socket, Type};
@@ -24,8 +25,11 @@ const BACKLOG: u32 = 16_384;
 const ACCEPT_BATCH_MAX: u32 = 256;
 /// An interface index that is never in use, because the kernel counts up from one.
 const NO_INTERFACE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX.unsigned_abs());
-/// Time allowed for handshakes in progress to finish. On loopback they take microseconds.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(2);
+/// Time for the kernel to finish a packet that has already found the listener.
+const PACKET_TIMEOUT: Duration = Duration::from_millis(2);
+/// Longest wait for the handshakes of a closing listener. It stays far below the shortest lease,
+/// because the caller may also hold the address.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Socket filter that drops the first packet of a connection, so that handshakes in progress still
 /// finish. It reads the TCP flags; a filter's data begins at the TCP header (`tcp_filter` in
 /// `net/ipv4/tcp_ipv4.c`).
@@ -58,6 +62,7 @@ struct Listener {
 pub(crate) struct ActiveListener {
     address: SocketAddr,
     listener: Arc<Listener>,
+    runtime: Handle,
     task: JoinHandle<Option<()>>,
     stop: DropGuard,
 }
@@ -87,6 +92,7 @@ impl ActiveListener {
         Ok(Self {
             address,
             listener,
+            runtime: runtime.clone(),
             task,
             stop: stop.drop_guard(),
         })
@@ -109,8 +115,9 @@ impl ActiveListener {
     ///
     /// Closing a listener resets the connections in its queue, so new ones are refused first. The
     /// socket is bound to a nonexistent interface, so the kernel finds no listener for a SYN
-    /// (`compute_score` in `net/ipv4/inet_hashtables.c`). Then the queue is drained with direct
-    /// `accept` calls, because the runtime may not know of those connections yet.
+    /// (`compute_score` in `net/ipv4/inet_hashtables.c`). Running handshakes can still finish.
+    /// Then the queue is drained with direct `accept` calls, because the runtime may not know of
+    /// those connections yet.
     pub(crate) async fn stop(self) {
         if let Err(error) =
             SockRef::from(&self.listener.socket).bind_device_by_index_v4(NO_INTERFACE)
@@ -119,6 +126,9 @@ impl ActiveListener {
             // microseconds are reset.
             tracing::debug!(%error, "listener cannot refuse new connections before closing");
         }
+
+        tokio::time::sleep(PACKET_TIMEOUT).await;
+        finish_handshakes(self.listener.local, HANDSHAKE_TIMEOUT, &self.runtime).await;
         drop(self.drain_queue().await);
     }
 
@@ -133,11 +143,11 @@ impl ActiveListener {
 
     /// Stops accepting. Call [`Self::ignore_new_clients`] first.
     pub(crate) async fn deactivate(self) -> InactiveListener {
+        tokio::time::sleep(PACKET_TIMEOUT).await;
         InactiveListener(self.drain_queue().await)
     }
 
     async fn drain_queue(self) -> Arc<Listener> {
-        tokio::time::sleep(HANDSHAKE_TIMEOUT).await;
         drop(self.stop);
         drop(self.task.await); // the task never panics and is never aborted
         drop(self.listener.accept_queued(BACKLOG)); // it ends with an empty queue
@@ -307,6 +317,27 @@ mod tests {
             [dead, other].map(|address| TcpStream::connect(address).is_ok()),
             [false, true]
         );
+    }
+
+    /// Only the waits advance the paused clock.
+    #[tokio::test(start_paused = true)]
+    async fn a_handshake_that_finishes_during_the_stop_is_served() {
+        if passed_in_own_process() {
+            return;
+        }
+        let (only, mut served) = start("127.44.6.6:0".parse().unwrap());
+
+        // Without quick acknowledgements, the handshake's last packet waits for the first data.
+        let client = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        client.set_tcp_quickack(false).unwrap();
+        client.connect(&only.listener.local.into()).unwrap();
+        let late_request = async {
+            tokio::time::sleep(HANDSHAKE_TIMEOUT / 2).await;
+            client.send(b"request").unwrap();
+        };
+
+        tokio::join!(only.stop(), late_request);
+        assert!(served.try_recv().is_ok());
     }
 
     #[tokio::test]

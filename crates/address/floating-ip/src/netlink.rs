@@ -24,7 +24,7 @@ mod connection_tracking;
 mod fence;
 mod forwarding;
 mod forwarding_rules;
-mod handshakes;
+pub(crate) mod handshakes;
 mod ice_checks;
 pub(crate) mod inspect;
 mod interface_address;
@@ -299,7 +299,8 @@ impl Netlink {
             && let Some(until) = until
         {
             let limit = until.since(boot_now()) / HANDSHAKE_LEASE_DIVISOR;
-            handshakes::finish_handshakes(self.place.address, limit, &self.runtime).await;
+            let all_ports = SocketAddr::new(self.place.address, 0);
+            handshakes::finish_handshakes(all_ports, limit, &self.runtime).await;
         }
 
         for listening in listening {

@@ -1,10 +1,10 @@
-//! Lets TCP handshakes finish before their address leaves.
+//! Lets TCP handshakes finish before their address leaves, or their listener closes.
 //!
 //! A client with a SYN-ACK believes that it is connected, and the next owner would reset it. New
 //! clients get no answer during the wait, but they retry by themselves.
 
 use super::inspect::open_connections::handshake_ages;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
@@ -14,9 +14,9 @@ use tokio::time::{sleep, timeout};
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Waits until an address has no recent handshake, for at most `limit`. It reads the kernel's list
-/// on `runtime`.
-pub(super) async fn finish_handshakes(address: IpAddr, limit: Duration, runtime: &Handle) {
+/// Waits until an address has no recent handshake, for at most `limit`. The port 0 stands for all
+/// ports. It reads the kernel's list on `runtime`.
+pub(crate) async fn finish_handshakes(address: SocketAddr, limit: Duration, runtime: &Handle) {
     let finished = async {
         while let Ok(Ok(ages)) = runtime
             .spawn_blocking(move || handshake_ages(address))
@@ -60,15 +60,15 @@ mod tests {
                 .attach_filter(&[SockFilter::new(0x06, 0, 0, 0)])
                 .unwrap(); // drops the SYN-ACK
             scanner.connect(&server.into()).unwrap_err();
-            delays.push(delay(server.ip(), 2 * POLL_INTERVAL).await);
+            delays.push(delay(server, 2 * POLL_INTERVAL).await);
         }
 
         assert_eq!(delays.iter().max(), Some(&(2 * POLL_INTERVAL)));
         assert_eq!(
-            delay([127, 44, 6, 5].into(), ROUND_TRIP_MAX).await,
+            delay(([127, 44, 6, 5], 0).into(), ROUND_TRIP_MAX).await,
             Duration::ZERO
         );
         std::thread::sleep(2 * ROUND_TRIP_MAX);
-        assert_eq!(delay(server.ip(), ROUND_TRIP_MAX).await, Duration::ZERO);
+        assert_eq!(delay(server, ROUND_TRIP_MAX).await, Duration::ZERO);
     }
 }

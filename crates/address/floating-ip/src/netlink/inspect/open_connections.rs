@@ -97,11 +97,12 @@ pub fn last_ack_age(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Du
     .pop())
 }
 
-/// Returns the age of each handshake at a local address that has not lost a packet yet. It blocks
-/// too.
-pub(crate) fn handshake_ages(address: IpAddr) -> io::Result<Vec<Duration>> {
-    list(
-        &BTreeSet::from([address]),
+/// Returns the age of each handshake at a local address that has not lost a packet yet. The port 0
+/// stands for all ports. It blocks too.
+pub(crate) fn handshake_ages(address: SocketAddr) -> io::Result<Vec<Duration>> {
+    list_at_port(
+        &BTreeSet::from([address.ip()]),
+        address.port(),
         StateFlags::SYN_RECV,
         |response| match response.header.timer {
             Some(Timer::Retransmit(left, 0)) => Some(FIRST_RETRANSMIT.saturating_sub(left)),
