@@ -7,7 +7,7 @@ mod lifecycle;
 mod monitoring;
 mod notifications;
 mod package;
-mod participant;
+pub(crate) mod participant;
 mod playbooks;
 mod rendered;
 mod trials;

@@ -2,11 +2,13 @@
 //! quorum, and a restore.
 #![allow(clippy::print_stdout, reason = "a long test prints its progress")]
 
+mod delay_line;
 mod deploy;
 mod field;
 mod hosters;
 mod hosts;
 mod names;
+mod profile;
 mod transit;
 mod tutorial;
 mod upgrade;

@@ -15,13 +15,13 @@ const UPGRADE: &[u8] = b"GET /socket.io/?roomId=r&peerId=p HTTP/1.1\r\n\
      Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
      \r\n";
 
-pub(super) struct Participant {
+pub(crate) struct Participant {
     stop: mpsc::Sender<()>,
     pings: JoinHandle<io::Result<()>>,
 }
 
 impl Participant {
-    pub(super) fn join(namespace: &str, address: &'static str) -> Self {
+    pub(crate) fn join(namespace: &str, address: &'static str) -> Self {
         let mut stream = in_namespace(namespace, move || {
             TcpStream::connect((address, 80)).unwrap()
         });
@@ -45,7 +45,7 @@ impl Participant {
     }
 
     #[track_caller]
-    pub(super) fn assert_connected(self) {
+    pub(crate) fn assert_connected(self) {
         drop(self.stop);
         self.pings.join().unwrap().unwrap();
     }

@@ -32,9 +32,10 @@ pub use netlink::{
 };
 pub use netlink::{
     HandshakeHold, IceCheck, IceCheckReader, RelayDevice, RuleComments, client_path,
-    established_peers, is_virtual_machine, last_ack_age, open_connections, probe_client,
+    established_peers, is_fence_removable, last_ack_age, open_connections, probe_client,
     relay_obstacle,
 };
+pub use pause::may_be_paused;
 pub use provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
 };

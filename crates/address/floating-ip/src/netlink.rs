@@ -37,6 +37,7 @@ mod shared_reading;
 pub use fence::firewall::{installed_rules, remove_rules};
 pub use fence::layers::Layer;
 pub use fence::layers::UNBLOCK_WINDOW_MAX;
+pub use fence::second_gate::is_fence_removable;
 pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
 pub use ice_checks::{IceCheck, IceCheckReader};
 pub(crate) use inspect::client_path::DISTANT_CLIENTS;
@@ -46,9 +47,7 @@ pub use inspect::open_connections::{
     OpenConnection, abort_connections, abort_listeners, established_peers, last_ack_age,
     open_connections, sending_connections,
 };
-pub use inspect::preflight::{
-    ExpectedHolder, HostFinding, is_virtual_machine, obstacle, preflight_check,
-};
+pub use inspect::preflight::{ExpectedHolder, HostFinding, obstacle, preflight_check};
 pub use inspect::rule_comments::RuleComments;
 pub use neighbours::tickle::tickle_clients;
 pub use relay::{HandshakeHold, RelayDevice, probe_client, relay_obstacle};

@@ -5,7 +5,6 @@
 //! own time. That clock can also be set, so a jump is only a reason for doubt.
 
 use crate::clock::boot_now;
-use crate::netlink::is_virtual_machine;
 use parking_lot::Mutex;
 use std::fs;
 use std::sync::LazyLock;
@@ -19,9 +18,21 @@ const GAIN_MAX: Duration = Duration::from_millis(1_100);
 const READING_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// No other machine is paused, and reading a real hardware clock can take milliseconds.
-static IS_GUEST: LazyLock<bool> = LazyLock::new(is_virtual_machine);
+static IS_GUEST: LazyLock<bool> = LazyLock::new(|| runs_under_hypervisor() == Some(true));
 static LAST_READING: Mutex<Option<Reading>> = Mutex::new(None);
 static LAST_SIGN: Mutex<Option<BootTime>> = Mutex::new(None);
+
+/// Whether the processor reports a hypervisor. `None` if it has no such flag, as on ARM.
+pub(crate) fn runs_under_hypervisor() -> Option<bool> {
+    let processors = fs::read_to_string("/proc/cpuinfo").ok()?;
+    let flags = processors.lines().find(|line| line.starts_with("flags"))?;
+    Some(flags.split_whitespace().any(|flag| flag == "hypervisor"))
+}
+
+/// Whether this host is a virtual machine, or cannot rule that out.
+pub fn may_be_paused() -> bool {
+    runs_under_hypervisor() != Some(false)
+}
 
 /// The hardware clock, between two readings of the kernel's clock.
 #[derive(Debug, Clone, Copy)]

@@ -76,6 +76,9 @@ pub trait ReleaseObserver: Send + Sync + 'static {
     /// Called whenever a process reports that it holds an address, which it does at each renewal.
     fn holding(&self) {}
 
+    /// Called after the guardian has killed a process that did not respond in time.
+    fn killed(&self) {}
+
     /// Called when the guardian starts to accept connections. The program then reports readiness to
     /// the service manager.
     fn guarding(&self) {}
@@ -469,6 +472,7 @@ impl Watch {
             if self.watched.must_kill(boot_now()) {
                 tracing::error!(%incarnation, "node did not release an expiring lease; killing it");
                 self.process.kill().await;
+                self.context.releases.killed();
                 break;
             }
         }

@@ -6564,6 +6564,9 @@ pub struct CheckHostsRequest {
     /// A specification as JSON, to check the hosts against. Needs an admin.
     #[prost(string, tag = "3")]
     pub spec_json: ::prost::alloc::string::String,
+    /// Let each voter measure its round trips, their loss and its disk for five seconds. Needs an operator.
+    #[prost(bool, tag = "4")]
+    pub measure_timing: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckHostsResponse {
@@ -6584,6 +6587,9 @@ pub struct CheckHostsResponse {
     /// The exceptions of `ENCRYPTION_INCOMPLETE`, one line each.
     #[prost(string, repeated, tag = "6")]
     pub unencrypted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Facts that are no faults, such as that a faster profile fits, one line each.
+    #[prost(string, repeated, tag = "7")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// How a timing profile suits the measurements.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6597,10 +6603,10 @@ pub struct ProfileAssessment {
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
 }
-/// A node's measurements since its start, for the last week at most.
+/// A node's measurements in the last week of its running time. They outlast a restart.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TimingMargins {
-    /// Time from the first to the last renewal in `renewal_delays`.
+    /// The part of `observed_ms` in which the node owned a floating IP.
     #[prost(uint64, tag = "1")]
     pub period_ms: u64,
     /// The times from when a renewal was due until the lease was extended, the shortest first. Only an owner renews.
@@ -6612,7 +6618,7 @@ pub struct TimingMargins {
     /// The median of the last round trips to that voter.
     #[prost(double, tag = "4")]
     pub round_trip_ms: f64,
-    /// Whether the host is a virtual machine, whose clocks may stop in a pause.
+    /// Whether the host is a virtual machine, whose clocks may stop in a pause. Also true if its processor does not tell.
     #[prost(bool, tag = "5")]
     pub virtual_machine: bool,
     /// The longest round trip to a voter that lasted for several pings.
@@ -6621,6 +6627,18 @@ pub struct TimingMargins {
     /// The name of that voter; empty without such a measurement.
     #[prost(string, tag = "7")]
     pub worst_voter: ::prost::alloc::string::String,
+    /// The running time that the measurements cover.
+    #[prost(uint64, tag = "8")]
+    pub observed_ms: u64,
+    /// The longest stall of the node's process. One that ended the process counts with the length of the lease.
+    #[prost(uint64, tag = "9")]
+    pub longest_stall_ms: u64,
+    /// The median time of a commit to the node's disk.
+    #[prost(double, tag = "10")]
+    pub commit_ms: f64,
+    /// The share of pings that were lost or late, on the worst link. Only `measure_timing` sets it.
+    #[prost(double, optional, tag = "11")]
+    pub lost_share: ::core::option::Option<f64>,
 }
 /// A bucket of a histogram. It begins where the one before it ends; empty ones are left out.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6709,6 +6727,9 @@ pub struct HostCheck {
     /// The upstreams whose host names lead this node's clear text to a public address, one line each.
     #[prost(string, repeated, tag = "22")]
     pub exposed_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the kernel is too old for rules that no other program can remove.
+    #[prost(bool, tag = "23")]
+    pub removable_fence: bool,
 }
 /// The state of twinsite's firewall on a host.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6771,7 +6792,8 @@ impl Encryption {
 #[repr(i32)]
 pub enum ProfileFit {
     Unspecified = 0,
-    /// No renewal took more than half of its lease, and a round trip takes at most a third of its heartbeat.
+    /// No renewal or stall took more than half of its lease. A round trip and a commit each take at most a third of its
+    /// heartbeat.
     Fits = 1,
     /// It would have worked, with a smaller margin.
     Tight = 2,

@@ -13,7 +13,7 @@ mod hosts;
 mod hub;
 pub mod json;
 mod open_ports;
-mod profiles;
+pub mod profiles;
 mod raw;
 mod request_body;
 mod request_size;

@@ -1,5 +1,10 @@
 //! Judges the timing profiles by the nodes' measurements.
 
+mod choice;
+
+pub(crate) use choice::notes;
+pub use choice::{Guests, ProfileChoice, WEEK, choose};
+
 use crate::v1::{self, ProfileFit};
 use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
@@ -7,6 +12,9 @@ use twinsite_model::{Profile, Timing};
 
 /// Number of round trips that fit into a heartbeat with a good margin.
 const ROUND_TRIPS: u32 = 3;
+/// The share of lost pings that leaves a good margin. With `region`, needless interruptions begin at
+/// about ten times this share.
+const LOST_SHARE_MAX: f64 = 0.02;
 
 /// The worst value of one kind, with its description.
 type Worst = Option<(Duration, String)>;
@@ -50,64 +58,91 @@ fn worst_round_trip(checks: &[v1::HostCheck]) -> Worst {
         .max_by_key(|(time, _)| *time)
 }
 
+/// Returns the longest delay of a renewal, or the longest stall if that is longer.
 fn longest_delay(checks: &[v1::HostCheck]) -> Worst {
-    let all = measured(checks)
-        .filter_map(|(node, margins)| Some((margins.renewal_delays.last()?.max_ms, node)));
-    let (ms, node) = all.max()?;
-    Some((
-        Duration::from_millis(ms.into()),
-        format!("a renewal of {node} was up to {ms} ms late"),
-    ))
+    let renewals = measured(checks).filter_map(|(node, margins)| {
+        let ms = u64::from(margins.renewal_delays.last()?.max_ms);
+        Some((ms, format!("a renewal of {node} was up to {ms} ms late")))
+    });
+    let stalls = measured(checks).map(|(node, margins)| {
+        let ms = margins.longest_stall_ms;
+        (ms, format!("a stall of {node} took {ms} ms"))
+    });
+
+    let (ms, what) = renewals.chain(stalls).max().filter(|(ms, _)| *ms > 0)?;
+    Some((Duration::from_millis(ms), what))
+}
+
+fn slowest_commit(checks: &[v1::HostCheck]) -> Worst {
+    let commits = measured(checks).filter_map(|(node, margins)| {
+        let ms = margins.commit_ms;
+        let time = Duration::try_from_secs_f64(ms / 1e3).ok()?;
+        Some((
+            time,
+            format!("a commit to the disk of {node} takes {ms:.1} ms"),
+        ))
+    });
+    commits.max()
+}
+
+/// Returns the highest share of lost pings, with its node.
+fn highest_loss(checks: &[v1::HostCheck]) -> Option<(f64, &str)> {
+    let shares = measured(checks).filter_map(|(node, margins)| Some((margins.lost_share?, node)));
+    shares.max_by(|(one, _), (other, _)| one.total_cmp(other))
 }
 
 /// Returns the assessment of each profile; none without measurements.
 pub(crate) fn assess(checks: &[v1::HostCheck]) -> Vec<v1::ProfileAssessment> {
-    let round_trip = worst_round_trip(checks);
-    let delay = longest_delay(checks);
+    if worst_round_trip(checks).is_none() && longest_delay(checks).is_none() {
+        return Vec::new();
+    }
 
     let of = |profile: Profile| {
-        let timing = Timing::of(profile);
-        let limits = [
-            (ProfileFit::TooShort, &round_trip, timing.round_trip_max()),
-            (ProfileFit::TooShort, &delay, timing.renewal_delay_max()),
-            (
-                ProfileFit::Tight,
-                &round_trip,
-                timing.round_trip_max() / ROUND_TRIPS,
-            ),
-            (
-                ProfileFit::Tight,
-                &delay,
-                (timing.lease / 2).saturating_sub(timing.renew),
-            ),
-        ];
-
-        let exceeded = limits.into_iter().find_map(|(fit, worst, limit)| {
-            let (_, what) = worst.as_ref().filter(|(time, _)| *time > limit)?;
-            let verb = if fit == ProfileFit::TooShort {
-                "must"
-            } else {
-                "should"
-            };
-            Some((
-                fit,
-                format!("{what}, and {verb} stay within {} ms", limit.as_millis()),
-            ))
-        });
-
-        let (fit, reason) = exceeded.unwrap_or((ProfileFit::Fits, String::new()));
+        let (fit, reason) = shortfall(profile, checks).unwrap_or((ProfileFit::Fits, String::new()));
         v1::ProfileAssessment {
             profile: profile.to_string(),
             fit: fit.into(),
             reason,
         }
     };
-
-    if round_trip.is_none() && delay.is_none() {
-        return Vec::new();
-    }
-
     Profile::ALL.into_iter().map(of).collect()
+}
+
+/// Returns the worst measurement for a profile, unless all leave a good margin.
+fn shortfall(profile: Profile, checks: &[v1::HostCheck]) -> Option<(ProfileFit, String)> {
+    use ProfileFit::{Tight, TooShort};
+
+    let timing = Timing::of(profile);
+    let round_trip = worst_round_trip(checks);
+    let commit = slowest_commit(checks);
+    let delay = longest_delay(checks);
+    let limits = [
+        (TooShort, &round_trip, timing.round_trip_max()),
+        (TooShort, &commit, timing.round_trip_max()),
+        (TooShort, &delay, timing.renewal_delay_max()),
+        (Tight, &round_trip, timing.round_trip_max() / ROUND_TRIPS),
+        (Tight, &commit, timing.round_trip_max() / ROUND_TRIPS),
+        (
+            Tight,
+            &delay,
+            (timing.lease / 2).saturating_sub(timing.renew),
+        ),
+    ];
+
+    let exceeded = limits.into_iter().find_map(|(fit, worst, limit)| {
+        let (_, what) = worst.as_ref().filter(|(time, _)| *time > limit)?;
+        let verb = if fit == TooShort { "must" } else { "should" };
+        let limit = limit.as_millis();
+        Some((fit, format!("{what}, and {verb} stay within {limit} ms")))
+    });
+
+    exceeded.or_else(|| {
+        let (share, node) = highest_loss(checks).filter(|(share, _)| *share > LOST_SHARE_MAX)?;
+        let [share, limit] = [share, LOST_SHARE_MAX].map(|it| it * 100.0);
+        let reason =
+            format!("{node} loses {share:.1} % of its pings, and should stay within {limit} %");
+        Some((Tight, reason))
+    })
 }
 
 /// Returns the refusal of a shorter heartbeat with which no node could lead.

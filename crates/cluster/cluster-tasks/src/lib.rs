@@ -58,12 +58,13 @@ pub use observe::report_builder::{
     unable_to_serve,
 };
 pub use observe::sender::{PortState, ProbeSender, ProbeTarget, Responder};
-pub use peer::margins::{Margins, MeasuredMargins};
+pub use peer::margins::Margins;
 pub use peer::peer_requests::PeerRequestHandler;
 pub use peer::peers::{PeerRpc, ReleaseAck, ReportAck};
 pub use peer::quorum::QuorumWatch;
 pub use peer::quorum::confirmed_state;
 pub use peer::report::{ObservationChange, ProbeSource};
+pub use peer::week::{CloseCall, Week};
 pub use reconcile::{NodeHooks, StaleConnections, StateReconciler};
 pub use redis::{
     HeldPermit, LocalRedisStatus, PermitClient, PermitGrant, PermitHolder, PermitIssuer,

@@ -9,3 +9,4 @@ pub(crate) mod ping;
 pub(crate) mod quorum;
 mod quorum_gaps;
 pub(crate) mod report;
+pub(crate) mod week;

@@ -32,6 +32,7 @@ mod following;
 mod inheritance;
 mod invitation;
 mod key_file;
+mod profile_line;
 mod renewal;
 mod restoration;
 mod service;

@@ -6,6 +6,7 @@ use crate::error::NodeError;
 use crate::exit::{cancel_on_signal, exit_with_stdin};
 use crate::peer::PeerClient;
 use crate::tasks::connect_without_state;
+use crate::week_file;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::path::{Path, PathBuf};
@@ -82,6 +83,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         tokio::spawn(broadcast_queued(peers, queued).boxed());
         let releases = Arc::new(ReleaseBroadcaster {
             me: loaded.me.id,
+            data: data.clone(),
             queue,
             has_held,
         });
@@ -93,6 +95,8 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
 /// Broadcasts releases to the cluster.
 struct ReleaseBroadcaster {
     me: NodeId,
+    /// The node's data directory.
+    data: PathBuf,
     /// Bounded by the number of addresses that the node held.
     queue: mpsc::UnboundedSender<Release>,
     /// Whether the node has held an address since [`keep_warm`] last looked.
@@ -106,6 +110,14 @@ impl ReleaseObserver for ReleaseBroadcaster {
 
     fn holding(&self) {
         self.has_held.store(true, Ordering::Relaxed);
+    }
+
+    fn killed(&self) {
+        // A slow disk must not delay the release.
+        let data = self.data.clone();
+        drop(tokio::task::spawn_blocking(move || {
+            week_file::note_kill(&data)
+        }));
     }
 
     /// Queues a release. The guardian calls this once the holder has exited and the address is

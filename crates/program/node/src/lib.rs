@@ -8,5 +8,6 @@ pub mod peer;
 pub mod redis_endpoint;
 mod redis_protocol;
 pub mod tasks;
+mod week_file;
 
 pub use error::NodeError;

@@ -58,6 +58,8 @@ pub enum Need {
     SecondProgram,
     /// The package of [`PREVIOUS_RELEASE`].
     PreviousPackage,
+    /// The kernel, the shell and the program of a virtual machine.
+    GuestKit,
 }
 
 /// Fetches what is missing. A test that still misses its tool is skipped, which fails under `CI`.
@@ -82,6 +84,7 @@ pub fn fetch(needs: &BTreeSet<Need>) -> Result<(), TaskError> {
             Need::MediaWorker => media_worker(),
             Need::DebianRoot => debian_root(),
             Need::PreviousPackage => previous_package().map_err(|error| error.to_string()),
+            Need::GuestKit => guest_kit().map_err(|error| error.to_string()),
         };
         if let Err(why) = fetched {
             anstream::println!("some tests will be skipped: {why}");
@@ -115,6 +118,21 @@ fn previous_package() -> Result<(), TaskError> {
         .env("DPKG_DEB_COMPRESSOR_TYPE", "gzip")
         .current_dir(source))
     .map(drop)
+}
+
+/// Fills `target/guest`. The packages are only unpacked, so that this machine keeps its own kernel.
+/// The program is optimised, because the guest's processor is emulated.
+fn guest_kit() -> Result<(), TaskError> {
+    let folder = target().join("guest");
+    make_folder(&folder)?;
+    run(build().args(["--release", "--bin=twinsite"]))?;
+
+    let script = r#"cp ../release/twinsite .
+        [ ! -d boot ] || exit 0
+        kernel=$(apt-cache depends linux-image-cloud-amd64 | sed -n 's/.*Depends: //p')
+        apt-get download busybox-static $kernel
+        for package in *.deb; do dpkg-deb --extract "$package" . && rm "$package"; done"#;
+    run(Command::new("sh").args(["-ec", script]).current_dir(folder)).map(drop)
 }
 
 /// Installs mediasoup with its worker. The first run on a machine compiles it.

@@ -39,7 +39,7 @@ pub(super) fn start_instance(field: &mut Field, port: &str) {
 }
 
 /// Describes a web service without HTTPS, whose instances run on the operator's machine.
-fn describe_web_service(field: &mut Field, options: &str) {
+pub(super) fn describe_web_service(field: &mut Field, options: &str) {
     describe_web_service_with(field, "twinsite", options);
 }
 

@@ -1,6 +1,7 @@
 //! Debian hosts with systemd on one switch, and an operator's machine with a web service, an
 //! authority and a webhook.
 
+use super::delay_line::DelayLine;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -45,6 +46,7 @@ pub(super) struct Field {
     /// The running hosts, by their address.
     hosts: BTreeMap<String, DebianContainer>,
     servers: BTreeMap<String, Child>,
+    delay_lines: Vec<DelayLine>,
     /// The bodies that the webhook has received.
     pub(super) messages: Arc<Mutex<Vec<Value>>>,
     root: PathBuf,
@@ -98,6 +100,7 @@ impl Field {
         let mut this = Self {
             hosts,
             servers,
+            delay_lines: Vec::new(),
             messages,
             root,
             switch,
@@ -273,7 +276,25 @@ impl Field {
             "ip link add port{init} type veth peer name eth0 netns {init} && ip link set \
              port{init} master switch up && ip neighbour flush all"
         ));
+        Self::configure(host, address);
+    }
 
+    /// Replaces a host's cable with one that delays the frames in each direction.
+    pub(super) fn lengthen_cable(&mut self, address: &str, delay: Duration) {
+        let init = self.host(address).init();
+        self.type_in(&format!("ip link delete port{init}"));
+
+        let ends = [format!("port{init}"), "eth0".to_owned()];
+        self.delay_lines
+            .push(DelayLine::new(&self.switch, ends, delay));
+        self.type_in(&format!(
+            "ip link set eth0 netns {init} && ip link set port{init} master switch up && ip \
+             neighbour flush all"
+        ));
+        Self::configure(self.host(address), address);
+    }
+
+    fn configure(host: &DebianContainer, address: &str) {
         let address = format!("{address}/8");
         host.network(&["ip", "link", "set", "eth0", "up"]);
         host.network(&["ip", "address", "add", &address, "dev", "eth0"]);

@@ -10,5 +10,5 @@ mod refresh_group;
 pub(crate) mod rule_label;
 pub(crate) mod rule_set;
 pub(crate) mod rules;
-mod second_gate;
+pub(crate) mod second_gate;
 pub(crate) mod stale_sockets;

@@ -48,11 +48,12 @@ impl MembershipService for Service {
     ) -> Result<Response<v1::CheckHostsResponse>, Status> {
         let v1::CheckHostsRequest {
             test_notifications,
+            measure_timing,
             spec_json,
             ..
         } = request.get_ref();
-        self.0
-            .caller(&request, role(Role::Operator, !test_notifications))?;
+        let only_reads = !test_notifications && !measure_timing;
+        self.0.caller(&request, role(Role::Operator, only_reads))?;
 
         let mut wanted = None;
         if !spec_json.is_empty() {
@@ -74,10 +75,11 @@ impl MembershipService for Service {
         let (encryption, unencrypted) = spec.as_ref().map_or_else(Default::default, |spec| {
             hosts::encryption::assess(spec, state.format, &state.stranded, &hosts)
         });
-        let (differences, open_ports) = spec.map_or_else(Default::default, |spec| {
+        let (differences, open_ports, notes) = spec.map_or_else(Default::default, |spec| {
             (
                 hosts::differences(&spec, &hosts),
                 crate::open_ports::lines(&spec, &hosts),
+                crate::profiles::notes(&spec, &hosts),
             )
         });
 
@@ -89,6 +91,7 @@ impl MembershipService for Service {
             open_ports,
             encryption: encryption.into(),
             unencrypted,
+            notes,
         }))
     }
 

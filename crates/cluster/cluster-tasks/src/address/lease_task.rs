@@ -374,7 +374,10 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         // A delay counts from the time at which a renewal was due, normally until the next grant.
         // The delays show how close the renewals come to the end of the lease.
         if let Some(delay) = client.take_renewal_delay() {
-            self.margins.record_renewal(M::boot_now(), delay);
+            self.margins.record_renewal(delay);
+            if let Some(spec) = &self.raft.state().spec {
+                self.margins.week().note_owner_delay(delay, spec.profile);
+            }
         }
         stop
     }

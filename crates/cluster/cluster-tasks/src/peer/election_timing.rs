@@ -80,7 +80,7 @@ fn adopt<M: NodeRuntime>(
     margins: &Margins,
     timing: Timing,
 ) -> Result<(), String> {
-    if let Some((voter, round_trip)) = margins.measured(M::boot_now()).farthest_voter
+    if let Some((voter, round_trip)) = margins.farthest_voter()
         && timing.round_trip_max() < raft.timing().round_trip_max()
         && round_trip >= timing.round_trip_max()
     {

@@ -1,38 +1,14 @@
 //! Measures how much of its timings a node needs: the delays of its renewals, and its round trips
 //! to the voters.
 
-use parking_lot::Mutex;
+use super::week::Week;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_controller::report::{LinkView, RoundTrip};
 use twinsite_model::{BootTime, NodeId};
 
-/// Upper ends of the histogram's buckets, in milliseconds. They include the limits of each profile.
-/// The last one is open.
-const BUCKETS_MS: [u32; 18] = [
-    5,
-    10,
-    25,
-    50,
-    75,
-    125,
-    175,
-    255,
-    350,
-    500,
-    725,
-    1_000,
-    1_300,
-    2_000,
-    2_700,
-    5_000,
-    10_000,
-    u32::MAX,
-];
-const DAY: Duration = Duration::from_hours(24);
-/// Number of whole days that the histogram covers, besides the present one.
-const DAYS: usize = 7;
 /// Number of pings for the median round trip to a voter.
 const PINGS: usize = 15;
 /// Number of pings for the recent round trip, which follows a change within seconds.
@@ -50,13 +26,10 @@ pub struct Margins(Arc<Mutex<Samples>>);
 
 #[derive(Debug, Default)]
 struct Samples {
-    /// The start and the histogram of each day, the oldest first.
-    days: VecDeque<(BootTime, [u64; BUCKETS_MS.len()])>,
-    /// Time of the last renewal.
-    renewed_at: BootTime,
+    week: Week,
     links: BTreeMap<NodeId, LinkSamples>,
     /// This node, and the time of a commit to its log.
-    write_time: Option<(NodeId, RoundTrip)>,
+    write_time: Option<(NodeId, Duration)>,
     /// The voters to which only small packets pass.
     behind_black_hole: BTreeSet<NodeId>,
 }
@@ -80,8 +53,6 @@ struct LinkSamples {
     interruptions: usize,
     /// Time at which the last answered ping was sent.
     answered_ping_at: Option<BootTime>,
-    /// The start and the longest recent round trip of each day, the oldest first.
-    days: Vec<(BootTime, Duration)>,
 }
 
 impl LinkSamples {
@@ -110,20 +81,6 @@ impl LinkSamples {
     }
 }
 
-/// A summary of the measurements.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MeasuredMargins {
-    /// Time from the first to the last renewal in `renewal_delays`.
-    pub period: Duration,
-    /// The upper end of each bucket that is not empty, in milliseconds, and the number of renewals
-    /// with such a delay.
-    pub renewal_delays: Vec<(u32, u64)>,
-    /// The most distant voter, and the median round trip to it.
-    pub farthest_voter: Option<(NodeId, Duration)>,
-    /// The week's longest round trip that lasted for several pings, with its voter.
-    pub worst_round_trip: Option<(NodeId, Duration)>,
-}
-
 /// Returns the metric of the same delays.
 pub(crate) fn renewal_delay_metric() -> metrics::Histogram {
     metrics::histogram!("twinsite_renewal_delay_seconds")
@@ -131,28 +88,18 @@ pub(crate) fn renewal_delay_metric() -> metrics::Histogram {
 
 impl Margins {
     /// Records the time from when a renewal was due until the lease was extended.
-    pub(crate) fn record_renewal(&self, now: BootTime, delay: Duration) {
+    pub(crate) fn record_renewal(&self, delay: Duration) {
         renewal_delay_metric().record(delay);
-        let mut samples = self.0.lock();
-        samples.renewed_at = now;
-        samples.forget_old_days(now);
-        if samples
-            .days
-            .back()
-            .is_none_or(|(began, _)| now.since(*began) >= DAY)
-        {
-            samples.days.push_back((now, [0; BUCKETS_MS.len()]));
-        }
+        self.week().record_renewal(delay);
+    }
 
-        let bucket = BUCKETS_MS.partition_point(|ms| Duration::from_millis((*ms).into()) < delay);
-        if let Some((_, counts)) = samples.days.back_mut() {
-            counts[bucket.min(BUCKETS_MS.len() - 1)] += 1;
-        }
+    /// Locks the record of the last week. The renewals need that lock too, so hold it briefly.
+    pub fn week(&self) -> MappedMutexGuard<'_, Week> {
+        MutexGuard::map(self.0.lock(), |samples| &mut samples.week)
     }
 
     pub(crate) fn record_round_trip(&self, now: BootTime, voter: NodeId, time: Duration) {
         let mut samples = self.0.lock();
-        samples.forget_old_days(now);
         let link = samples.links.entry(voter).or_default();
         link.unanswered = 0;
         link.calls = 0;
@@ -165,17 +112,20 @@ impl Margins {
         link.round_trips.truncate(PINGS - 1);
         link.round_trips.push_front(time);
 
-        let Some(recent) = link.recent() else { return };
-        match link.days.last_mut() {
-            Some((began, worst)) if now.since(*began) < DAY => *worst = recent.max(*worst),
-            _ => link.days.push((now, recent)),
+        if let Some(recent) = link.recent() {
+            samples.week.record_round_trip(voter, recent);
         }
     }
 
     /// Sets the time of a commit to this node's log. A voter's own acknowledgement takes that long,
     /// so reports have it as the round trip to `me`.
     pub(crate) fn set_write_time(&self, me: NodeId, time: Duration) {
-        self.0.lock().write_time = Some((me, RoundTrip::Takes(time)));
+        self.0.lock().write_time = Some((me, time));
+    }
+
+    /// Returns the time of a commit to this node's log; `None` until it is measured.
+    pub fn write_time(&self) -> Option<Duration> {
+        self.0.lock().write_time.map(|(_, time)| time)
     }
 
     pub(crate) fn record_unanswered(&self, voter: NodeId) {
@@ -236,50 +186,25 @@ impl Margins {
             }
             Some((*voter, RoundTrip::Takes(link.recent()?)))
         });
-        confirmed.chain(samples.write_time).collect()
+        let own = samples
+            .write_time
+            .map(|(me, time)| (me, RoundTrip::Takes(time)));
+        confirmed.chain(own).collect()
     }
 
     /// Forgets the round trips to nodes that no longer vote.
     pub(crate) fn retain_voters(&self, is_voter: impl Fn(NodeId) -> bool) {
-        self.0.lock().links.retain(|node, _| is_voter(*node));
-    }
-
-    /// Returns the summary of the last week.
-    pub fn measured(&self, now: BootTime) -> MeasuredMargins {
         let mut samples = self.0.lock();
-        samples.forget_old_days(now);
-        let count = |bucket: usize| samples.days.iter().map(|(_, counts)| counts[bucket]).sum();
-        let buckets = BUCKETS_MS
-            .into_iter()
-            .enumerate()
-            .map(|(bucket, ms)| (ms, count(bucket)));
-        let links = samples.links.iter();
-        let medians = links
-            .clone()
-            .filter_map(|(voter, link)| Some((*voter, link.median(PINGS)?)));
-        let daily_worst =
-            links.flat_map(|(voter, link)| link.days.iter().map(move |(_, time)| (*voter, *time)));
-
-        MeasuredMargins {
-            period: samples
-                .days
-                .front()
-                .map(|(began, _)| samples.renewed_at.since(*began))
-                .unwrap_or_default(),
-            renewal_delays: buckets.filter(|(_, count)| *count > 0).collect(),
-            farthest_voter: medians.max_by_key(|(_, median)| *median),
-            worst_round_trip: daily_worst.max_by_key(|(_, time)| *time),
-        }
+        samples.links.retain(|node, _| is_voter(*node));
+        samples.week.retain_voters(is_voter);
     }
-}
 
-impl Samples {
-    fn forget_old_days(&mut self, now: BootTime) {
-        let is_kept = |began: BootTime| now.since(began) < DAY * (DAYS as u32 + 1);
-        self.days.retain(|(began, _)| is_kept(*began));
-        for link in self.links.values_mut() {
-            link.days.retain(|(began, _)| is_kept(*began));
-        }
+    /// Returns the most distant voter, and the median round trip to it.
+    pub fn farthest_voter(&self) -> Option<(NodeId, Duration)> {
+        let samples = self.0.lock();
+        let links = samples.links.iter();
+        let medians = links.filter_map(|(voter, link)| Some((*voter, link.median(PINGS)?)));
+        medians.max_by_key(|(_, median)| *median)
     }
 }
 
@@ -288,26 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_renewal_counts_for_a_week() {
-        let margins = Margins::default();
-        let ms = Duration::from_millis;
-        let day = |day| BootTime(DAY * day);
-        margins.record_renewal(day(0), ms(351));
-        for number in 1..=7 {
-            margins.record_renewal(day(number), ms(10));
-        }
-
-        let measured = margins.measured(day(7));
-        assert_eq!(
-            (measured.period, measured.renewal_delays),
-            (7 * DAY, vec![(10, 7), (500, 1)])
-        );
-        assert_eq!(margins.measured(day(8)).renewal_delays, [(10, 7)]);
-        assert_eq!(margins.measured(day(20)), MeasuredMargins::default());
-    }
-
-    #[test]
-    fn a_detour_counts_for_a_week_and_two_slow_pings_never() {
+    fn a_detour_counts_and_two_slow_pings_do_not() {
         let ms = Duration::from_millis;
         for (slow_pings, worst) in [(2, ms(4)), (3, ms(80))] {
             let margins = Margins::default();
@@ -316,9 +222,7 @@ mod tests {
                 margins.record_round_trip(BootTime::default(), NodeId(1), time);
             }
 
-            let on_day = |day: u32| margins.measured(BootTime(DAY * day)).worst_round_trip;
-            assert_eq!(on_day(7), Some((NodeId(1), worst)));
-            assert_eq!(on_day(8), None);
+            assert_eq!(margins.week().worst_round_trip(), Some((NodeId(1), worst)));
         }
     }
 
@@ -346,7 +250,7 @@ mod tests {
     fn repeated_losses_make_a_link_unsteady_and_one_cut_does_not() {
         let is_unsteady_after = |pings: &str| {
             let margins = Margins::default();
-            let now = BootTime(DAY);
+            let now = BootTime::default();
             for ping in pings.chars() {
                 match ping {
                     '+' => margins.record_round_trip(now, NodeId(1), Duration::ZERO),
@@ -376,16 +280,10 @@ mod tests {
                 ms(if ping < 90 { 200 } else { 12 }),
             );
         }
-        assert_eq!(
-            margins.measured(BootTime::default()).farthest_voter,
-            Some((NodeId(2), ms(12)))
-        );
+        assert_eq!(margins.farthest_voter(), Some((NodeId(2), ms(12))));
 
         margins.retain_voters(|node| node == NodeId(1));
-        assert_eq!(
-            margins.measured(BootTime::default()).farthest_voter,
-            Some((NodeId(1), ms(1)))
-        );
+        assert_eq!(margins.farthest_voter(), Some((NodeId(1), ms(1))));
     }
 
     #[test]

@@ -31,7 +31,10 @@ pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
         let interval = ping_interval(&timing(&raft));
         let others = peers.others();
         let voters = raft.status().borrow().voters().collect::<Vec<_>>();
-        margins.retain_voters(|node| voters.contains(&node));
+        // A starting node may not know its voters yet, and must keep their stored round trips.
+        if !voters.is_empty() {
+            margins.retain_voters(|node| voters.contains(&node));
+        }
         raft.set_round_trips(margins.estimated_round_trips());
 
         for node in &due(&raft.state(), raft.node(), &others, &mut last_edge) {

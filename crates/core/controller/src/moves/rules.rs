@@ -147,15 +147,19 @@ pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
 }
 
 /// Whether a node has a lesser fault. Failing requests and overload do not count, because only a
-/// node with clients can have them. Neither does the history of another node, nor a fault of the
-/// relay, which new connections do not use.
+/// node with clients can have them. The same holds for a close call of the timing. Neither does the
+/// history of another node count, nor a fault of the relay, which new connections do not use.
 pub(crate) fn is_degraded(view: &View<'_>, node: &NodeSpec) -> bool {
     let report = view.contact(node.id).heard();
     report.is_some_and(|report| {
         report.faults.keys().any(|kind| {
             !matches!(
                 kind,
-                FaultKind::Requests | FaultKind::Overload | FaultKind::History | FaultKind::Relay
+                FaultKind::Requests
+                    | FaultKind::Overload
+                    | FaultKind::Timing
+                    | FaultKind::History
+                    | FaultKind::Relay
             )
         })
     })

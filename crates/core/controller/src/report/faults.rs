@@ -48,10 +48,13 @@ pub enum FaultKind {
     Firewall,
     /// The node cannot listen at one of its own addresses.
     Listener,
+    /// The node lost a lease in the last day, or nearly did, by a delay that a slower profile
+    /// tolerates.
+    Timing,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -70,6 +73,7 @@ impl FaultKind {
         Self::EntranceLink,
         Self::Firewall,
         Self::Listener,
+        Self::Timing,
     ];
 
     /// Returns the name in messages between nodes, and in logs.

@@ -15,6 +15,7 @@
 //! | `cluster` | the running cluster, through its API |
 //! | `host` | carries out one plan |
 //! | `rollout` | takes the hosts in a safe order |
+//! | `profile` | chooses the timing profile of a new cluster |
 
 mod admission;
 mod cluster;
@@ -22,6 +23,7 @@ mod host;
 mod obstacles;
 mod package;
 mod plan;
+mod profile;
 mod rollout;
 mod script;
 mod ssh;
@@ -101,6 +103,10 @@ pub struct DeployArguments {
     /// firewalld
     #[arg(long)]
     pub no_firewall: bool,
+    /// Promise that no hypervisor pauses the hosts for a snapshot or a live migration, so that a
+    /// new cluster of virtual machines can get the profile `region`
+    #[arg(long)]
+    pub never_paused: bool,
 }
 
 /// `twinsite deploy`.
@@ -142,6 +148,9 @@ pub(super) fn run(arguments: &DeployArguments) -> Result<Exit, CliError> {
     }
     if arguments.plan {
         deployment.warn_of_other_receivers(&hosts)?;
+        if folder.is_profile_choice_due()? {
+            output::line("then: measure the hosts, and choose the timing profile")?;
+        }
         output::line("nothing was changed (--plan)")?;
         return Ok(Exit::Done);
     }
@@ -150,6 +159,12 @@ pub(super) fn run(arguments: &DeployArguments) -> Result<Exit, CliError> {
     let accepts_warning = deployment.is_partial() && deployment.cluster.has_warning();
     let has_changes = hosts.iter().any(|host| !host.plan.is_empty());
     rollout::run(&hosts, &deployment.cluster)?;
+    let chooses_profile = folder.is_profile_choice_due()?;
+    if chooses_profile {
+        profile::choose(folder, &deployment.cluster, arguments.never_paused)?;
+    }
+
+    let has_changes = has_changes || chooses_profile;
     if has_changes {
         // The founding has changed the folder, and a new program may render other firewall rules.
         rollout::run(&deployment.compare()?, &deployment.cluster)?;
@@ -229,10 +244,8 @@ impl<'a> Deployment<'a> {
         // A host that is left out may have the data of a cluster.
         let may_found = !self.is_partial() && surveys.iter().any(|(_, it, _)| it.may_found);
         let has_data = self.is_partial() || surveys.iter().any(|(.., it)| it.has_joined());
-        if state.is_none()
-            && !has_data
-            && let Some(finding) = validate::clear_text(self.spec).first()
-        {
+        let is_founding = state.is_none() && !has_data;
+        if is_founding && let Some(finding) = validate::clear_text(self.spec).first() {
             return Err(CliError::Refused(format!("cluster.toml: {finding}")));
         }
 
@@ -259,7 +272,12 @@ impl<'a> Deployment<'a> {
                 .and_then(|()| HostPlan::new(wanted, &survey, options));
             (node, plan.map(|plan| Host { connection, plan }))
         });
-        all_or_refuse(hosts)
+        let hosts = all_or_refuse(hosts)?;
+
+        if is_founding {
+            self.folder.begin_profile_choice()?;
+        }
+        Ok(hosts)
     }
 
     /// Takes a backup, and reports the cluster's health.

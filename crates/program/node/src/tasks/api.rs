@@ -7,6 +7,7 @@ pub(crate) mod convert;
 pub(crate) mod headline;
 pub(crate) mod health;
 mod hosts;
+mod margins;
 mod members;
 mod new_addresses;
 mod reported;

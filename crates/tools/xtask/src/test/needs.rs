@@ -2,8 +2,8 @@
 //! under `CI`.
 
 use crate::prerequisites::Need::{
-    self, Debian, DebianRoot, MediaWorker, NodeJs, Npm, PreviousPackage, PythonGrpc, PythonRedis,
-    SecondProgram,
+    self, Debian, DebianRoot, GuestKit, MediaWorker, NodeJs, Npm, PreviousPackage, PythonGrpc,
+    PythonRedis, SecondProgram,
 };
 
 const ANSIBLE: Need = Debian("ansible-playbook", "ansible-core");
@@ -44,6 +44,7 @@ const PYTHON_ETCD: Need = Debian(
     "/usr/lib/python3/dist-packages/etcd/__init__.py",
     "python3-etcd",
 );
+const QEMU: Need = Debian("qemu-system-x86_64", "qemu-system-x86");
 const REDIS: Need = Debian("redis-server", "redis-server");
 const RUNC: Need = Debian("runc", "runc");
 const SCP: Need = Debian("scp", "openssh-client");
@@ -93,6 +94,7 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
     ("founding::calls::firefox", &[FIREFOX]),
     ("founding::names", &[BIND]),
     ("founding::operate", &[JQ]),
+    ("founding::paused_guest", &[QEMU, GuestKit]),
     ("founding::services", &[PYTHON]),
     (
         "founding::services::patroni",

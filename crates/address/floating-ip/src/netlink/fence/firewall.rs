@@ -249,13 +249,13 @@ impl Firewall {
     }
 
     /// Adds the gate that outlasts a flush of the rules. Call it before the address is put on its
-    /// interface. Returns false if the kernel is too old.
-    pub(crate) fn add_second_gate(&mut self) -> io::Result<bool> {
+    /// interface. It does nothing if the kernel is too old.
+    pub(crate) fn add_second_gate(&mut self) -> io::Result<()> {
         if self.second_gate.is_none() {
             self.second_gate = SecondGate::add(self.address, &mut self.rule_set.lock())?;
             self.usual_window = self.element_changes(Some(UNBLOCK_WINDOW_MAX));
         }
-        Ok(self.second_gate.is_some())
+        Ok(())
     }
 
     /// Removes that gate, which would block the address for another process too. Call it when the

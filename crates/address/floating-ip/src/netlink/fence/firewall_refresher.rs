@@ -17,7 +17,8 @@
 use super::firewall::{Firewall, UnblockError};
 use super::layers::Layers;
 use super::refresh_group::{self, Member, Membership, REFRESH_INTERVAL};
-use super::stale_sockets;
+use super::rule_set::RuleSet;
+use super::{second_gate, stale_sockets};
 use crate::clock::Lease;
 use crate::connection::ConnectionTuple;
 use crate::hardware_addresses::HardwareAddresses;
@@ -111,6 +112,9 @@ pub(crate) fn take_over(place: &InterfaceBinding) -> io::Result<(AddressHandle, 
     address.interface()?;
     let firewall = Firewall::establish(&place.name, place.address, &place.interface)?;
     address.clear()?;
+
+    // A standby must know this too, because `status` reports it.
+    second_gate::has_owner_flag(&mut RuleSet::of_this_namespace()?.lock())?;
     Ok((address, firewall))
 }
 
@@ -359,12 +363,8 @@ impl Worker {
             self.firewall.rebuild()?;
         }
 
-        if self.layers.second_gate && !self.firewall.add_second_gate()? {
-            tracing::warn!(
-                ip = %self.place.address,
-                "this kernel lets other programs remove the rules that block the address; \
-                 upgrade it to Linux 5.13 or later"
-            );
+        if self.layers.second_gate {
+            self.firewall.add_second_gate()?;
         }
 
         // The rules are complete now. Without this mark, `add_under_lease` would skip an address

@@ -14,12 +14,39 @@ use super::rules::{HELD_SET, Table, UNBLOCKED_SET, tables_of_held};
 use crate::netlink::kernel::nftables::{self, Change};
 use crate::netlink::kernel::socket::is_errno;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{NfTablesMessage, TableAttribute, TableFlags};
 use rustix::io::Errno;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+/// Whether the kernel has the flag; unset until this process has set up an address.
+static HAS_OWNER_FLAG: OnceLock<bool> = OnceLock::new();
+
+/// Whether other programs can remove all rules that block an address of this process.
+pub fn is_fence_removable() -> bool {
+    HAS_OWNER_FLAG.get() == Some(&false)
+}
+
+/// Finds out whether the kernel has the flag, once. The trial leaves no table behind.
+pub(super) fn has_owner_flag(rule_set: &mut RuleSet) -> io::Result<bool> {
+    if let Some(known) = HAS_OWNER_FLAG.get() {
+        return Ok(*known);
+    }
+
+    let name = format!("twgate_{}", rule_set.socket.number());
+    let family = NetfilterProtoFamily::Inet;
+    let deletion = NfTablesMessage::DeleteTable(nftables::named(&name));
+    let has_flag = match rule_set.commit(vec![owned_table(family, &name), (family, deletion, 0)]) {
+        Ok(()) => true,
+        // Linux reports an unknown flag in either way, depending on its version.
+        Err(error) if is_errno(&error, Errno::OPNOTSUPP) || is_errno(&error, Errno::INVAL) => false,
+        Err(error) => return Err(error),
+    };
+    Ok(*HAS_OWNER_FLAG.get_or_init(|| has_flag))
+}
 
 /// The second gate of one address.
 #[derive(Clone)]
@@ -31,6 +58,10 @@ pub(super) struct SecondGate {
 impl SecondGate {
     /// Blocks the address, except during its windows. Returns `None` if the kernel lacks the flag.
     pub(super) fn add(address: IpAddr, rule_set: &mut RuleSet) -> io::Result<Option<Self>> {
+        if !has_owner_flag(rule_set)? {
+            return Ok(None);
+        }
+
         // The socket's number is unique in the network namespace, unlike a process id.
         let version = if address.is_ipv4() { 4 } else { 6 };
         let name = format!("twgate{version}_{}", rule_set.socket.number());
@@ -40,12 +71,7 @@ impl SecondGate {
         };
 
         if !rule_set.second_gates.contains(&name) {
-            match rule_set.commit(gate.for_each_table(|table| creation(table, &name))) {
-                // Linux reports an unknown flag in either way, depending on its version.
-                Err(error) if is_errno(&error, Errno::OPNOTSUPP) => return Ok(None),
-                Err(error) if is_errno(&error, Errno::INVAL) => return Ok(None),
-                created => created?,
-            }
+            rule_set.commit(gate.for_each_table(|table| creation(table, &name)))?;
             rule_set.second_gates.insert(name);
         }
 
@@ -76,16 +102,20 @@ impl SecondGate {
     }
 }
 
+/// Returns the change that creates an empty table with the flag.
+fn owned_table(family: NetfilterProtoFamily, name: &str) -> Change {
+    let mut table = nftables::named(name);
+    let flags = TableAttribute::Flags(TableFlags::Owner);
+    table.attributes.push(flags);
+    let creation = NfTablesMessage::NewTable(table);
+    (family, creation, NLM_F_CREATE | NLM_F_EXCL)
+}
+
 /// Returns the changes that create a table with empty sets.
 fn creation(changes: &TableChanges<'_>, name: &str) -> Vec<Change> {
     let table = changes.table;
-    let mut owned = nftables::named(name);
-    let flags = TableAttribute::Flags(TableFlags::Owner);
-    owned.attributes.push(flags);
-    let owned = NfTablesMessage::NewTable(owned);
-
     let objects = [
-        (table.family, owned, NLM_F_CREATE | NLM_F_EXCL),
+        owned_table(table.family, name),
         changes.add_set(UNBLOCKED_SET, 1),
         changes.add_set(HELD_SET, 2),
     ];

@@ -3,11 +3,11 @@
 use crate::netlink::address::AddressHandle;
 use crate::netlink::kernel::socket::is_errno;
 use crate::netlink::neighbours::conflict::find_responder;
+use crate::pause::runs_under_hypervisor;
 use rustix::io::Errno;
 use std::fs;
 use std::io;
 use std::net::IpAddr;
-use std::path::Path;
 use twinsite_model::{HardwareAddress, InterfaceName};
 
 /// The required capabilities, with their numbers (`include/uapi/linux/capability.h`).
@@ -214,33 +214,13 @@ fn capabilities() -> Vec<String> {
         .collect()
 }
 
-/// Whether this host runs under a hypervisor, as far as its processor says so.
-pub fn is_virtual_machine() -> bool {
-    let processors = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let flags = processors
-        .lines()
-        .find(|line| line.starts_with("flags"))
-        .unwrap_or_default();
-    flags.split_whitespace().any(|flag| flag == "hypervisor")
-}
-
 /// Warns about a virtual machine: a paused guest's clocks may stop, and the lease deadline with
 /// them.
 fn virtual_machine() -> Option<String> {
-    if !is_virtual_machine() {
-        return None;
-    }
-
-    let clock = if Path::new("/dev/ptp0").exists() {
-        "/dev/ptp0 shows the host's time"
-    } else {
-        "there is no /dev/ptp0 to show the host's time"
-    };
-    Some(format!(
-        "this is a virtual machine: while the hypervisor pauses it, its clocks may stop, so a \
-         lease may not expire in time ({clock}); disable live migration and snapshots of running \
-         guests, or choose a lease longer than their pauses"
-    ))
+    let warning = "this is a virtual machine: after a pause that outlasts the lease, it can briefly \
+                   answer beside its successor; run `twinsite switchover` before a live migration \
+                   or a snapshot of the owner";
+    (runs_under_hypervisor() == Some(true)).then(|| warning.to_owned())
 }
 
 #[cfg(test)]

@@ -62,6 +62,10 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
             kind: FaultKind::Firewall,
             ..
         } => "That host may shut clients or nodes out, or leave an internal port open.",
+        Alarm::NodeDegraded {
+            kind: FaultKind::Timing,
+            ..
+        } => "A short stall can cause a needless failover, and clients then reconnect.",
         Alarm::NodeDegraded { .. } => {
             "That node may fail some clients, and is the last choice in a failover."
         }

@@ -175,10 +175,10 @@ pub struct InitArguments {
     /// File with the URL of a webhook that gets the notifications, such as that of a chat
     #[arg(long, value_name = "FILE")]
     pub webhook_file: Option<PathBuf>,
-    /// Timing profile, which sets how soon a silent host is replaced; a shorter time needs a faster
-    /// network
-    #[arg(long, value_enum, default_value_t = ProfileArgument::Wan)]
-    pub profile: ProfileArgument,
+    /// Timing profile, which sets how soon a silent host is replaced [default: `deploy` measures
+    /// the hosts, and chooses region or wan]
+    #[arg(long, value_enum)]
+    pub profile: Option<ProfileArgument>,
     /// Use an existing cluster.toml instead of the options above
     #[arg(
         long,
@@ -463,7 +463,7 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
 
     SpecDraft {
         cluster: arguments.cluster.clone(),
-        profile: arguments.profile.into(),
+        profile: arguments.profile.map(Into::into),
         sites: arguments.sites.clone(),
         witness: arguments.witness.clone(),
         instances: merged_by_site(&arguments.instances),

@@ -4,23 +4,19 @@
 use crate::commands::arguments::ClientArguments;
 use crate::commands::connect::{agreed_spec, connect, enter_cluster_namespace};
 use crate::error::CliError;
-use crate::{format, output};
+use crate::output;
 use serde_json::{Value, json};
 use std::time::Duration;
-use twinsite_api::v1::{self, MoveReason, ProfileFit};
+use twinsite_api::profiles::WEEK;
+use twinsite_api::v1::{self, ProfileFit};
 use twinsite_diagnostics::one_line;
 use twinsite_model::{Profile, Timing};
-
-/// Time in which the rare stalls of a network or a host show.
-const ENOUGH: Duration = Duration::from_hours(7 * 24);
 
 /// The measurements of a running cluster.
 pub(super) struct Measurements {
     in_use: Profile,
     /// The timings in force, with the values of `[timing]`.
     timing: Timing,
-    /// Number of failovers from a lost owner within [`ENOUGH`].
-    lost_owners: usize,
     checked: v1::CheckHostsResponse,
 }
 
@@ -32,25 +28,11 @@ impl Measurements {
             let checked = client
                 .check_hosts(v1::CheckHostsRequest::default(), Duration::ZERO)
                 .await?;
-            let is_recent_loss = |operation: &&v1::Operation| {
-                matches!(
-                    operation.reason(),
-                    MoveReason::OwnerSilent | MoveReason::OwnerReleased
-                ) && format::age(operation.ended_ms) < ENOUGH
-            };
-
-            let lost_owners = client
-                .operations()
-                .await?
-                .iter()
-                .filter(is_recent_loss)
-                .count();
 
             let spec = agreed_spec(&client).await?;
             Ok(Self {
                 in_use: spec.profile,
                 timing: spec.timing(),
-                lost_owners,
                 checked,
             })
         })
@@ -76,21 +58,12 @@ impl Measurements {
     /// Returns what the measurements cannot show.
     fn caveats(&self) -> Vec<String> {
         let mut caveats = Vec::new();
-        let period =
-            Duration::from_millis(self.margins().map(|(_, margins)| margins.period_ms).sum());
-        if period < ENOUGH {
-            let period = rounded(period);
+        let observed = self.margins().map(|(_, margins)| margins.observed_ms).min();
+        let observed = Duration::from_millis(observed.unwrap_or_default());
+        if observed < WEEK {
+            let observed = rounded(observed);
             caveats.push(format!(
-                "the renewals cover only {period}; rare stalls need a week to show, and a \
-                 restart forgets them"
-            ));
-        }
-
-        if self.lost_owners > 0 {
-            caveats.push(format!(
-                "failovers from a lost owner in the last week: {}; a stall that ends a node is \
-                 not measured, so read `twinsite events` before you shorten the lease",
-                self.lost_owners
+                "the measurements cover only {observed}; rare stalls need a week to show"
             ));
         }
 
@@ -146,6 +119,8 @@ impl Measurements {
             "LATE BY AT MOST: HALF",
             "99.9 %",
             "ALL",
+            "WORST STALL",
+            "COMMIT",
         ]);
 
         for (node, margins) in self.margins() {
@@ -161,6 +136,8 @@ impl Measurements {
                 within(0.5),
                 within(0.999),
                 within(1.0),
+                format!("{} ms", margins.longest_stall_ms),
+                format!("{:.1} ms", margins.commit_ms),
             ]);
         }
 
@@ -212,7 +189,10 @@ impl Measurements {
             });
             json!({
                 "node": node,
+                "observed_ms": margins.observed_ms,
                 "period_ms": margins.period_ms,
+                "longest_stall_ms": margins.longest_stall_ms,
+                "commit_ms": margins.commit_ms,
                 "renewal_delays": buckets.collect::<Vec<_>>(),
                 "farthest_voter": margins.farthest_voter,
                 "round_trip_ms": margins.round_trip_ms,
@@ -285,11 +265,16 @@ mod tests {
         let standby = v1::TimingMargins {
             farthest_voter: "gra-1".to_owned(),
             round_trip_ms: 10.4,
+            observed_ms: 40 * 3_600_000,
+            longest_stall_ms: 12,
+            commit_ms: 1.2,
             ..Default::default()
         };
 
         let owner = v1::TimingMargins {
-            period_ms: 30 * 3_600_000,
+            observed_ms: 30 * 3_600_000,
+            longest_stall_ms: 180,
+            commit_ms: 1.5,
             renewal_delays: [(25, 539_000), (50, 990), (255, 10)]
                 .map(|(max_ms, count)| v1::DelayBucket { max_ms, count })
                 .into(),
@@ -326,7 +311,6 @@ mod tests {
         let measurements = Measurements {
             in_use: Profile::Wan,
             timing: wan,
-            lost_owners: 2,
             checked,
         };
         insta::assert_snapshot!(measurements.text(&lan));

@@ -331,6 +331,6 @@ async fn apply(
     })
 }
 
-fn json_of(spec: &ClusterSpec) -> String {
+pub(crate) fn json_of(spec: &ClusterSpec) -> String {
     String::from_utf8_lossy(&spec::to_json(spec)).into_owned()
 }

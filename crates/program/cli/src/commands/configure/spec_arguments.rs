@@ -1,6 +1,6 @@
 //! Arguments of `twinsite apply` and `twinsite spec`.
 
-use crate::commands::arguments::{ClientArguments, QueryArguments, duration};
+use crate::commands::arguments::{ClientArguments, ProfileArgument, QueryArguments, duration};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 use twinsite_model::spec::HumanDuration;
@@ -69,6 +69,12 @@ pub enum SpecCommand {
 `twinsite apply --trial` begins a trial. If you gave --confirm there, the cluster undoes the
 change at the end of the trial unless you confirm the change.")]
     Confirm(ConfirmArguments),
+    /// Change the timing profile, which sets how soon a silent host is replaced
+    #[command(after_help = "Examples:
+  twinsite spec profile region
+
+`twinsite check --timing` lists the profiles that fit. Connections stay open during the change.")]
+    Profile(ProfileArguments),
 }
 
 impl SpecCommand {
@@ -78,6 +84,7 @@ impl SpecCommand {
             Self::History(arguments) => &arguments.client,
             Self::Rollback(arguments) => &arguments.client,
             Self::Confirm(arguments) => &arguments.client,
+            Self::Profile(arguments) => &arguments.client,
         }
     }
 }
@@ -102,6 +109,17 @@ pub struct ConfirmArguments {
     /// Revision at which the trial began, as printed by `twinsite apply` and `twinsite status`
     #[arg(value_name = "REVISION")]
     pub trial: u64,
+}
+
+/// `spec profile`.
+#[derive(Debug, Args)]
+pub struct ProfileArguments {
+    /// Connection options
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// The new profile
+    #[arg(value_enum)]
+    pub profile: ProfileArgument,
 }
 
 /// `spec rollback`.

@@ -1,9 +1,10 @@
-//! `twinsite spec`: shows the committed specification and its history, and rolls it back.
+//! `twinsite spec`: shows the committed specification and its history, rolls it back, and changes
+//! its profile.
 
 use super::apply::{RevertPolicy, SpecProposal, propose_spec};
-use super::spec_arguments::{RollbackArguments, SpecArguments, SpecCommand};
+use super::spec_arguments::{ProfileArguments, RollbackArguments, SpecArguments, SpecCommand};
 use crate::commands::arguments::QueryArguments;
-use crate::commands::connect::{connect, stored_spec};
+use crate::commands::connect::{agreed_spec, connect, stored_spec};
 use crate::commands::inspect::quorum::read;
 use crate::error::{CliError, Exit};
 use crate::format::ago;
@@ -18,6 +19,7 @@ pub(crate) async fn run(command: &SpecCommand) -> Result<Exit, CliError> {
         SpecCommand::History(arguments) => history(arguments).await,
         SpecCommand::Rollback(arguments) => rollback(arguments).await,
         SpecCommand::Confirm(arguments) => super::trial::run_confirm(arguments).await,
+        SpecCommand::Profile(arguments) => change_profile(arguments).await,
     }
 }
 
@@ -140,6 +142,20 @@ async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
         trial: None,
     };
     propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
+}
+
+async fn change_profile(arguments: &ProfileArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let mut wanted = agreed_spec(&client).await?;
+    wanted.profile = arguments.profile.into();
+
+    let proposed = SpecProposal {
+        wanted: &wanted,
+        undoes: RevertPolicy::OnPurpose,
+        force: false,
+        trial: None,
+    };
+    propose_spec(&client, &arguments.client, &proposed, false).await
 }
 
 fn find(specs: &v1::ListSpecsResponse, revision: u64) -> Result<&v1::EarlierSpec, CliError> {

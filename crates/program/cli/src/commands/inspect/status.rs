@@ -54,6 +54,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
     let mut certificates = Vec::new();
     let mut hosts = Vec::new();
     let mut open_ports = Vec::new();
+    let mut notes = Vec::new();
     let mut encryption = EncryptionStatus::default();
 
     let mut bootstrap = None;
@@ -88,6 +89,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
         certificates = warnings;
         hosts = checks.differences;
         open_ports = checks.open_ports;
+        notes = checks.notes;
 
         for ip in view
             .response
@@ -107,6 +109,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
         certificates,
         hosts,
         open_ports,
+        notes,
         encryption,
         bootstrap,
         ..screen
@@ -158,6 +161,8 @@ pub(super) struct StatusScreen<'a> {
     hosts: Vec<String>,
     /// The internal ports that twinsite's firewall does not close.
     open_ports: Vec<String>,
+    /// Facts that are no faults, such as that a faster profile fits.
+    notes: Vec<String>,
     encryption: EncryptionStatus,
     /// The warning about hosts that may still found a cluster.
     bootstrap: Option<String>,
@@ -174,6 +179,7 @@ impl<'a> StatusScreen<'a> {
             certificates: Vec::new(),
             hosts: Vec::new(),
             open_ports: Vec::new(),
+            notes: Vec::new(),
             encryption: EncryptionStatus::default(),
             bootstrap: None,
         })
@@ -212,6 +218,7 @@ impl<'a> StatusScreen<'a> {
             "certificates_due": self.certificates,
             "host_differences": self.hosts,
             "open_ports": self.open_ports,
+            "notes": self.notes,
             "encryption": self.encryption.json(),
             "application_moves": self.state.application_moves.iter()
                 .map(|made| json!({ "at_ms": made.at_ms, "to": made.to, "why": made.why }))
@@ -358,6 +365,10 @@ impl<'a> StatusScreen<'a> {
         }
 
         text.push_str(&self.encryption.text());
+        for line in &self.notes {
+            let line = twinsite_diagnostics::one_line(line);
+            text.push_str(&format!("  note       {line}\n"));
+        }
         for line in &self.certificates {
             text.push_str(&format!("{line}\n"));
         }

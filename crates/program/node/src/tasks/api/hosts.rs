@@ -1,6 +1,6 @@
 //! Checks this host, and asks the other nodes about theirs.
 
-use super::NodeBackend;
+use super::{NodeBackend, margins};
 use crate::tasks::address::listening::local_ports;
 use crate::tasks::address::preflight::{eligible_ips, taken_ports};
 use crate::tasks::host_setup::{firewall, ports};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use twinsite_api::{Client, v1};
-use twinsite_floating_ip::{HostListener, HostListeners, boot_now, is_virtual_machine, obstacle};
+use twinsite_floating_ip::{HostListener, HostListeners, is_fence_removable, obstacle};
 use twinsite_model::spec::DnsProviderKind;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, NodeId};
@@ -49,6 +49,8 @@ impl NodeBackend {
 
         let report_timeout = if request.test_notifications {
             NOTIFY_TIMEOUT
+        } else if request.measure_timing {
+            2 * margins::MEASURING_TIME
         } else {
             REPORT_TIMEOUT
         };
@@ -66,12 +68,8 @@ impl NodeBackend {
         let checks = nodes.map(async |node| {
             let check = async {
                 if node.id == self.shared.node.me {
-                    self.check_host(
-                        Arc::clone(&spec),
-                        wanted.clone(),
-                        request.test_notifications,
-                    )
-                    .await
+                    self.check_host(Arc::clone(&spec), wanted.clone(), &request)
+                        .await
                 } else if reachable.contains(&node.id) {
                     self.ask_host(node, &request, report_timeout).await
                 } else {
@@ -126,7 +124,7 @@ impl NodeBackend {
         &self,
         spec: Arc<ClusterSpec>,
         wanted: Option<Arc<ClusterSpec>>,
-        notifies: bool,
+        request: &v1::CheckHostsRequest,
     ) -> Result<v1::HostCheck, String> {
         // A hung file system keeps at most one thread.
         let turn = Arc::clone(&self.host_check).lock_owned().await;
@@ -158,8 +156,11 @@ impl NodeBackend {
         check.responding_upstreams = upstreams.responding;
         check.peer_probes = peers.errors;
         check.refusing_peers = peers.responding;
-        if notifies {
+        if request.test_notifications {
             check.deliveries = self.send_tests(&spec).await;
+        }
+        if request.measure_timing {
+            check.margins = Some(margins::measured(&self.shared, &spec).boxed().await);
         }
         Ok(check)
     }
@@ -269,7 +270,8 @@ fn inspect(
         // may have removed that key since the start. An unreadable file counts as unchanged.
         bootstrap: founding::is_permitted(config)
             && read_node(&config.file).map_or(true, |file| file.bootstrap),
-        margins: Some(margins(shared, spec)),
+        margins: Some(margins::recorded(shared, spec)),
+        removable_fence: is_fence_removable(),
         ..v1::HostCheck::default()
     }
 }
@@ -295,32 +297,6 @@ fn not_followed(
 fn former_room_store(shared: &NodeShared, spec: &ClusterSpec) -> Option<String> {
     let differs = shared.proxy.is_some() && shared.sessions_at_start != spec.sessions;
     differs.then(|| "uses its former [sessions] until `systemctl reload twinsite-node`".to_owned())
-}
-
-/// Returns the measured delays of lease renewals, and the round trip to the farthest voter. They
-/// show how much of its configured timings this host needs.
-fn margins(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMargins {
-    let measured = shared.node.margins.measured(boot_now());
-    let named = |(voter, time)| Some((spec.node(voter)?.name.to_string(), time));
-    let (farthest_voter, round_trip) = measured.farthest_voter.and_then(named).unwrap_or_default();
-    let (worst_voter, worst) = measured
-        .worst_round_trip
-        .and_then(named)
-        .unwrap_or_default();
-    let buckets = measured
-        .renewal_delays
-        .into_iter()
-        .map(|(max_ms, count)| v1::DelayBucket { max_ms, count });
-
-    v1::TimingMargins {
-        period_ms: measured.period.as_millis() as u64,
-        renewal_delays: buckets.collect(),
-        farthest_voter,
-        round_trip_ms: round_trip.as_secs_f64() * 1e3,
-        worst_voter,
-        worst_round_trip_ms: worst.as_secs_f64() * 1e3,
-        virtual_machine: is_virtual_machine(),
-    }
 }
 
 /// Returns the names of the credentials that this host has, without their secrets.

@@ -1,11 +1,12 @@
-//! Finds this node's own lesser faults: its disk, its clock, its descriptors and its links to the
-//! voters.
+//! Finds this node's own lesser faults: its disk, its clock, its descriptors, its links to the
+//! voters, and its stalls.
 
 mod clock;
 mod descriptors;
 mod disk;
 mod links;
 mod space;
+mod timing;
 
 use crate::tasks::shared::NodeShared;
 use clock::{ClockVerdict, StepDetector};
@@ -26,7 +27,8 @@ const FAILURES_MIN: u32 = 3;
 pub(super) async fn run(shared: &NodeShared, config: &NodeConfig) {
     tokio::join!(
         check_host(shared, &config.data),
-        links::run(shared, &config.dial)
+        links::run(shared, &config.dial),
+        timing::run(shared, &config.data)
     );
 }
 
