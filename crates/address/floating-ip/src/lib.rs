@@ -33,7 +33,7 @@ pub use netlink::{
 pub use netlink::{
     HandshakeHold, IceCheck, IceCheckReader, RelayDevice, RuleComments, client_path,
     established_peers, is_fence_removable, last_ack_age, open_connections, probe_client,
-    relay_obstacle,
+    relay_obstacle, second_gate_socket,
 };
 pub use pause::may_be_paused;
 pub use provider::{

@@ -10,7 +10,7 @@
 //! 3. The lifetime of the address (one or two seconds, or longer on an idle processor). It covers a
 //!    flush of the packet filter, if at least 2.1 s of the lease remain.
 //! 4. A copy of the element, in a table that only this process can change. It covers a flush of the
-//!    packet filter while the process is frozen (milliseconds).
+//!    packet filter while the process is frozen or dead (milliseconds).
 //!
 //! A blocked ("dark") address is not on the interface. The rules drop packets from and to it, ARP
 //! with it as the sender, advertisements, and duplicate address detection.
@@ -37,7 +37,7 @@ mod shared_reading;
 pub use fence::firewall::{installed_rules, remove_rules};
 pub use fence::layers::Layer;
 pub use fence::layers::UNBLOCK_WINDOW_MAX;
-pub use fence::second_gate::is_fence_removable;
+pub use fence::second_gate::{is_fence_removable, second_gate_socket};
 pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
 pub use ice_checks::{IceCheck, IceCheckReader};
 pub(crate) use inspect::client_path::DISTANT_CLIENTS;

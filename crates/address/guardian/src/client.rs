@@ -6,16 +6,20 @@
 use super::protocol::{Frame, WATCHED, encode};
 use super::{GuardianError, HeldAddress, socket_path};
 use parking_lot::{Mutex, MutexGuard};
+use rustix::cmsg_space;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::UnixStream;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use twinsite_floating_ip::boot_now;
+use twinsite_floating_ip::{boot_now, second_gate_socket};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
 /// Timeout for the guardian to acknowledge a new connection.
@@ -142,9 +146,8 @@ impl GuardianClient {
             .and_then(with_high_descriptor);
         let mut stream = stream.map_err(|source| GuardianError::Absent { path, source })?;
         let introduced = async {
-            stream
-                .write_all(&encode(&Frame::Hello { incarnation }))
-                .await?;
+            let hello = || send_hello(&stream, incarnation);
+            stream.async_io(Interest::WRITABLE, hello).await?;
             stream.read_u8().await
         };
         match tokio::time::timeout(ACKNOWLEDGEMENT_TIMEOUT, introduced).await {
@@ -218,6 +221,27 @@ impl ClientState {
             }
         }
     }
+}
+
+/// Sends the first frame, with the socket of the second gates. The guardian then keeps the addresses
+/// blocked after this process has died, even if another program flushes the rules.
+fn send_hello(stream: &UnixStream, incarnation: Incarnation) -> io::Result<()> {
+    // A host without that socket can hold no address on an interface.
+    let gate_socket = second_gate_socket().ok();
+    let descriptors: Vec<_> = gate_socket.iter().map(AsFd::as_fd).collect();
+    let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+
+    // The buffer of a new connection takes the whole frame.
+    let frame = encode(&Frame::Hello { incarnation });
+    sendmsg(
+        stream,
+        &[IoSlice::new(&frame)],
+        &mut control,
+        SendFlags::NOSIGNAL,
+    )?;
+    Ok(())
 }
 
 /// An exit closes the highest descriptors first. So the guardian notices a crash before the slow

@@ -3,6 +3,7 @@
 mod client;
 mod error;
 mod exit;
+mod frame_reader;
 mod last_packets;
 mod memory_lock;
 mod process;

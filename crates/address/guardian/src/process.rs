@@ -12,9 +12,10 @@
 //! The kernel blocks a dead node's address on an interface by itself, within `UNBLOCK_WINDOW_MAX`.
 
 use super::exit::Process;
+use super::frame_reader::FrameReader;
 use super::last_packets::{connections_closed, refuse_clients};
 use super::memory_lock::lock_memory;
-use super::protocol::{FRAME_BYTES_MAX, Frame, WATCHED, decode};
+use super::protocol::Frame;
 use super::record::{ProcessRecord, Record};
 use super::watched_process::WatchedProcess;
 use super::{EndedToken, GuardianError, HeldAddress, socket_path, waiting_clients};
@@ -25,6 +26,7 @@ use std::fs::{File, Permissions};
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -291,10 +293,7 @@ impl IncarnationRegistry {
 /// The call then runs the watch to its end. An error means that this connection got no watch.
 async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
     let process = Process::peer_of(&stream)?;
-    let mut reader = FrameReader {
-        stream,
-        buffer: Vec::new(),
-    };
+    let mut reader = FrameReader::new(stream);
     let hello = timeout(HELLO_TIMEOUT, reader.next())
         .await
         .map_err(|_| io::ErrorKind::TimedOut)??;
@@ -345,6 +344,7 @@ async fn guard(stream: UnixStream, context: GuardianContext) -> io::Result<()> {
         incarnation,
         registration,
         process,
+        gate_socket: reader.take_attachment(),
         reader: Some(reader),
         watched,
         context,
@@ -400,6 +400,7 @@ async fn resume(
         incarnation,
         registration,
         process,
+        gate_socket: None,
         reader: None,
         watched,
         context,
@@ -416,6 +417,8 @@ struct Watch {
     registration: Registration,
     /// A handle to the process (a pidfd). Its `kill` completes only when the process has exited.
     process: Process,
+    /// The socket that owns the process's second gates. They block its addresses while it is open.
+    gate_socket: Option<OwnedFd>,
     /// `None` once the connection is closed.
     reader: Option<FrameReader>,
     watched: WatchedProcess,
@@ -486,6 +489,10 @@ impl Watch {
         let held = self.watched.into_held();
         tracing::info!(%incarnation, held = held.len(), "the node's process has ended");
         release(held, incarnation, &self.context).await;
+
+        // The last close waits in the kernel until the tables are gone.
+        let gate_socket = self.gate_socket;
+        drop(tokio::task::spawn_blocking(|| drop(gate_socket)));
     }
 
     /// Returns the time until the next check; `None` if the process holds no address, and need not
@@ -691,71 +698,5 @@ async fn all_free(addresses: &[SocketAddr]) {
             FREE_CHECK_INTERVAL
         })
         .await;
-    }
-}
-
-/// Reads frames from a connection. Cancel-safe.
-struct FrameReader {
-    stream: UnixStream,
-    buffer: Vec<u8>,
-}
-
-impl FrameReader {
-    /// Returns the next frame; `None` when the connection is closed.
-    async fn next(&mut self) -> io::Result<Option<Frame>> {
-        loop {
-            if let Some(frame) = self.decoded()? {
-                return Ok(Some(frame));
-            }
-            self.stream.readable().await?;
-            match self.fill(UnixStream::try_read) {
-                Ok(0) => return Ok(None),
-                Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Returns a frame that has already arrived.
-    fn ready(&mut self) -> io::Result<Option<Frame>> {
-        // `try_read` would miss bytes that the runtime has not noticed yet. `next` reports any
-        // error.
-        drop(self.fill(|stream, bytes| Ok(rustix::io::read(stream, bytes)?)));
-        self.decoded()
-    }
-
-    fn decoded(&mut self) -> io::Result<Option<Frame>> {
-        decode(&mut self.buffer).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-    }
-
-    /// Confirms to the process that it is watched.
-    fn acknowledge(&self) -> io::Result<()> {
-        Ok(rustix::io::write(&self.stream, &[WATCHED]).map(drop)?)
-    }
-
-    fn fill(&mut self, read: fn(&UnixStream, &mut [u8]) -> io::Result<usize>) -> io::Result<usize> {
-        let mut bytes = [0; FRAME_BYTES_MAX];
-        let read = read(&self.stream, &mut bytes)?;
-        self.buffer.extend_from_slice(&bytes[..read]);
-        Ok(read)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::protocol::encode;
-
-    #[tokio::test]
-    async fn a_frame_is_read_before_the_runtime_has_noticed_it() {
-        let (stream, node) = UnixStream::pair().unwrap();
-        rustix::io::write(&node, &encode(&Frame::Alive)).unwrap();
-        let mut reader = FrameReader {
-            stream,
-            buffer: Vec::new(),
-        };
-        assert_eq!(reader.ready().unwrap(), Some(Frame::Alive));
-        reader.acknowledge().unwrap();
     }
 }

@@ -19,7 +19,8 @@ pub(super) const WATCHED: u8 = 1;
 /// A frame sent by the node.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Frame {
-    /// Identifies the process. The first frame on every connection.
+    /// Identifies the process. The first frame on every connection, with the socket of the process's
+    /// second gates attached.
     Hello { incarnation: Incarnation },
     Holding {
         holding: HeldAddress,

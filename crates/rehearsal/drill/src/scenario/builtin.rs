@@ -35,6 +35,7 @@ exercises![
     "host-cut-with-leader",
     "ipv6-host-cut",
     "host-frozen",
+    "host-frozen-flushed",
     "firewall-flushed",
     "port-dropped",
     "standby-certificate-ended",

@@ -94,7 +94,7 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
     ("founding::calls::firefox", &[FIREFOX]),
     ("founding::names", &[BIND]),
     ("founding::operate", &[JQ]),
-    ("founding::paused_guest", &[QEMU, GuestKit]),
+    ("founding::former_owner", &[QEMU, GuestKit]),
     ("founding::services", &[PYTHON]),
     (
         "founding::services::patroni",

@@ -1,8 +1,9 @@
 //! A second gate for each held address, in tables that no other program can change.
 //!
 //! The tables have `flags owner` (Linux 5.13). `nft flush ruleset` skips them, so they still block
-//! the address of a frozen holder. They end with their process, so they cannot replace the tables
-//! of `firewall.rs`, which also block the address of a dead one.
+//! the address of a frozen holder. They end with their socket, which the guardian keeps open until
+//! it has removed a dead node's addresses. They cannot replace the tables of `firewall.rs`, which
+//! outlast both processes.
 //!
 //! All addresses of a process share these tables. The rules apply only to the addresses in the set
 //! `held`. A process that has let go of an address thus does not hinder its successor in a reload.
@@ -19,6 +20,7 @@ use netlink_packet_netfilter::nftables::{NfTablesMessage, TableAttribute, TableF
 use rustix::io::Errno;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -28,6 +30,11 @@ static HAS_OWNER_FLAG: OnceLock<bool> = OnceLock::new();
 /// Whether other programs can remove all rules that block an address of this process.
 pub fn is_fence_removable() -> bool {
     HAS_OWNER_FLAG.get() == Some(&false)
+}
+
+/// Returns a descriptor that keeps this process's second gates in place, also after its exit.
+pub fn second_gate_socket() -> io::Result<OwnedFd> {
+    RuleSet::of_this_namespace()?.lock().socket.duplicate()
 }
 
 /// Finds out whether the kernel has the flag, once. The trial leaves no table behind.

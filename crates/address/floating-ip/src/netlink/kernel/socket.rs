@@ -13,6 +13,7 @@ use netlink_sys::{Socket, SocketAddr};
 use rustix::io::Errno;
 use std::convert::Infallible;
 use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
 /// Alignment of messages, in bytes (`NLMSG_ALIGNTO` in `include/uapi/linux/netlink.h`).
@@ -37,6 +38,11 @@ impl NetlinkSocket {
     /// Returns the kernel's number for this socket.
     pub(crate) const fn number(&self) -> u32 {
         self.number
+    }
+
+    /// Returns another descriptor of this socket.
+    pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {
+        self.socket.as_fd().try_clone_to_owned()
     }
 
     /// Opens a `NETLINK_ROUTE` socket on which the kernel filters dumps, such as by routing table.

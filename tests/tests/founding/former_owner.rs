@@ -1,4 +1,4 @@
-//! A former owner yields at the first sign of its successor, and a false sign harms nobody.
+//! A former owner never fights its successor, and a false sign of a successor harms nobody.
 #![allow(clippy::print_stdout, reason = "the tests print what they measured")]
 
 use super::SOON;
@@ -39,14 +39,14 @@ enum Isolation {
     FromNodesAndClaims,
 }
 
-/// A frame that the guest has sent from the floating IP.
+/// A frame that a host has sent from the floating IP.
 struct Frame {
     at: Instant,
     is_announcement: bool,
 }
 
 /// Describes a web service with the defaults of `init`, and starts the nodes of these hosts.
-fn start_cluster(started: &[&str]) -> Hosts {
+fn start_cluster(started: &[&str], options: &str) -> Hosts {
     let hosts = Hosts::without_addresses(&TUTORIAL_HOSTS);
     for host in started.iter().chain(&[SPARE, DESK]) {
         let routes = "ip route add 203.0.113.0/24 dev eth0";
@@ -58,7 +58,7 @@ fn start_cluster(started: &[&str]) -> Hosts {
         &format!(
         "twinsite init --site gra={GRA} --site sbg={SBG} --witness wit={WITNESS} --service web \
            --instance gra={DESK}:3001 --instance sbg={DESK}:3002 --floating-ip {FLOATING} \
-           --interface eth0
+           --interface eth0 {options}
          for port in 3001 3002; do
            twinsite meeting-instance --listen {DESK}:$port --name web-$port --announced-file none \
              >/dev/null 2>&1 &
@@ -81,7 +81,7 @@ fn start_cluster(started: &[&str]) -> Hosts {
 
 fn start_with_guest() -> Option<(Hosts, Guest)> {
     guest::kit().filter(|_| hosts::are_possible())?;
-    let hosts = start_cluster(&[SBG, WITNESS]);
+    let hosts = start_cluster(&[SBG, WITNESS], "");
     let guest = Guest::boot(&hosts, GRA, "meet/hosts/gra-1");
     Some((hosts, guest))
 }
@@ -103,7 +103,7 @@ fn settle_at_gra(hosts: &Hosts) -> Value {
             }
         }
 
-        let is_settled = ip["owner"]["node"] == "gra-1" && status["headline"]["severity"] == "good";
+        let is_settled = ip["owner"]["node"] == "gra-1" && ip["failover"]["possible"] == true;
         is_settled
             .then(|| ip["owner"]["token"].clone())
             .ok_or(status.to_string())
@@ -118,8 +118,9 @@ fn channel(hosts: &Hosts, host: &str, interface: &'static str) -> Channel {
     })
 }
 
-fn capture_guest(hosts: &Hosts) -> Receiver<Frame> {
-    let Channel::Ethernet(_, mut frames) = channel(hosts, "switch", GUEST_PORT) else {
+/// Captures the frames from the floating IP that enter the switch at a port.
+fn capture(hosts: &Hosts, port: &'static str, source: [u8; 6]) -> Receiver<Frame> {
+    let Channel::Ethernet(_, mut frames) = channel(hosts, "switch", port) else {
         panic!("the port is no Ethernet");
     };
 
@@ -129,7 +130,7 @@ fn capture_guest(hosts: &Hosts) -> Receiver<Frame> {
             let has = |at: usize, bytes: &[u8]| frame.get(at..at + bytes.len()) == Some(bytes);
             let is_arp = has(12, &ARP) && has(28, &FLOATING_BYTES);
             let is_packet = has(12, &IPV4) && has(26, &FLOATING_BYTES);
-            if has(6, &GUEST_MAC) && (is_arp || is_packet) {
+            if has(6, &source) && (is_arp || is_packet) {
                 let at = Instant::now();
                 let is_announcement = is_arp && has(0, &BROADCAST);
                 drop(sender.send(Frame {
@@ -140,6 +141,18 @@ fn capture_guest(hosts: &Hosts) -> Receiver<Frame> {
         }
     });
     receiver
+}
+
+/// Keeps asking for the address, so that any host that holds it answers.
+fn keep_asking(hosts: &Hosts) {
+    let Channel::Ethernet(mut asker, _) = channel(hosts, SPARE, "eth0") else {
+        panic!("the port is no Ethernet");
+    };
+    std::thread::spawn(move || {
+        while let Some(Ok(())) = asker.send_to(&arp_request([10, 1, 0, 3]), None) {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    });
 }
 
 /// Pauses the owner until its successor serves, and returns the time at which it resumes.
@@ -173,17 +186,8 @@ fn a_paused_owner_falls_silent_when_it_resumes() {
     let Some((hosts, mut guest)) = start_with_guest() else {
         return;
     };
-    let frames = capture_guest(&hosts);
-
-    // A client that keeps asking for the address would get an answer from any host that holds it.
-    let Channel::Ethernet(mut asker, _) = channel(&hosts, SPARE, "eth0") else {
-        panic!("the port is no Ethernet");
-    };
-    std::thread::spawn(move || {
-        while let Some(Ok(())) = asker.send_to(&arp_request([10, 1, 0, 3]), None) {
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    });
+    let frames = capture(&hosts, GUEST_PORT, GUEST_MAC);
+    keep_asking(&hosts);
 
     let isolations = [
         Isolation::None,
@@ -215,6 +219,49 @@ fn a_paused_owner_falls_silent_when_it_resumes() {
 }
 
 #[test]
+fn a_flush_never_lets_a_frozen_or_dead_owner_answer() {
+    if !hosts::are_possible() {
+        return;
+    }
+
+    // The address outlives the lease of `lan` by the longest time.
+    let hosts = start_cluster(&TUTORIAL_HOSTS, "--profile lan");
+    let former = capture(&hosts, "port0", hardware_address(&hosts, GRA));
+    let successor = capture(&hosts, "port1", hardware_address(&hosts, SBG));
+    keep_asking(&hosts);
+    let [node, guardian] =
+        ["node", "guardian"].map(|it| format!("$(cat /run/twinsite/twinsite-{it}.pid)"));
+
+    for node_signal in ["STOP", "KILL"] {
+        settle_at_gra(&hosts);
+        successor.try_iter().for_each(drop);
+        assert!(former.try_iter().count() > 0, "the capture sees the owner");
+
+        hosts.run(
+            GRA,
+            &format!("kill -STOP {guardian}; kill -{node_signal} {node}; nft flush ruleset"),
+        );
+        let took_over_at = successor.recv_timeout(SOON).unwrap().at;
+
+        // The guardian now kills a frozen node, and then removes the address.
+        hosts.run(GRA, &format!("kill -CONT {guardian}"));
+        std::thread::sleep(WATCH_TIME);
+        let late = former.try_iter().filter(|frame| frame.at > took_over_at);
+        assert_eq!(late.count(), 0, "after SIG{node_signal}");
+        hosts.run(GRA, "systemctl enable --now twinsite-node");
+    }
+}
+
+fn hardware_address(hosts: &Hosts, host: &str) -> [u8; 6] {
+    let text = hosts.run(host, "cat /sys/class/net/eth0/address");
+    let bytes = text
+        .trim()
+        .split(':')
+        .map(|byte| u8::from_str_radix(byte, 16).unwrap());
+    bytes.collect::<Vec<_>>().try_into().unwrap()
+}
+
+#[test]
 fn a_jump_of_the_clocks_disconnects_nobody() {
     let Some((hosts, guest)) = start_with_guest() else {
         return;
@@ -243,7 +290,7 @@ fn a_strangers_claim_disconnects_nobody_even_under_a_long_lease() {
     if !hosts::are_possible() {
         return;
     }
-    let hosts = start_cluster(&TUTORIAL_HOSTS);
+    let hosts = start_cluster(&TUTORIAL_HOSTS, "");
     settle_at_gra(&hosts);
     let participant = Participant::join(&hosts.namespace(DESK), FLOATING);
 
