@@ -18,6 +18,10 @@ impl DelayLine {
     /// Creates both ends in a network namespace. The delay applies in each direction.
     pub(super) fn new(namespace: &str, ends: [String; 2], delay: Duration) -> Self {
         let mut builder = Builder::new_multi_thread();
+        // A busy machine must not lengthen the cable.
+        builder.on_thread_start(|| {
+            twinsite_scheduling::raise_thread_priority();
+        });
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
 
         let handle = runtime.handle().clone();

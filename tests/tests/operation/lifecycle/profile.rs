@@ -129,7 +129,7 @@ fn near_hosts_get_region_and_fail_over_within_its_lease() {
 fn a_distant_witness_keeps_wan() {
     let Some(mut field) = hosts(FAR) else { return };
     describe_web_service(&mut field, "");
-    assert_choice(&field, "", "wan", "should stay within 25 ms");
+    assert_choice(&field, "", "wan", "a round trip from");
 }
 
 #[test]

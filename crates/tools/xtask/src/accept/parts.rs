@@ -32,6 +32,10 @@ pub enum Part {
     Rehearsal,
     /// The package, the image, the playbooks and a cluster's years, on hosts with systemd
     Packages,
+    /// `deploy` with its choice of the profile, and former owners that are paused or frozen
+    Deploy,
+    /// Hosts at public addresses of several hosters, with encrypted traffic and failover by DNS
+    Hosters,
     /// The drills of the most common failures, in a lab and on loopback addresses
     CoreDrills,
     /// The core drills with the default timing profile, `wan`
@@ -107,7 +111,7 @@ const fn once(part: Part, modules: &'static [&'static str], minutes: u64) -> Tes
 
 const ROUNDS: &str = "TWINSITE_ROUNDS";
 
-const TEST_GROUPS: [TestGroup; 21] = [
+const TEST_GROUPS: [TestGroup; 25] = [
     once(Part::Address, &["address"], 3),
     once(Part::Address, &["address::kept"], 11),
     once(Part::Address, &["address::kept::cost"], 2),
@@ -163,6 +167,19 @@ const TEST_GROUPS: [TestGroup; 21] = [
     once(Part::Packages, &["operation::package"], 3),
     once(Part::Packages, &["operation::playbooks"], 2),
     once(Part::Packages, &["operation::lifecycle"], 13),
+    once(Part::Deploy, &["operation::lifecycle::deploy"], 7),
+    once(Part::Deploy, &["operation::lifecycle::profile"], 8),
+    TestGroup {
+        part: Part::Deploy,
+        modules: &["founding::former_owner"],
+        minutes: (4, 9),
+        counts: &[(ROUNDS, 3, 20)],
+    },
+    once(
+        Part::Hosters,
+        &["operation::lifecycle::names", "operation::lifecycle::transit"],
+        18,
+    ),
 ];
 
 /// These tests run in simulated time.
@@ -436,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_takes_20_minutes_at_most_and_all_205() {
+    fn a_part_takes_20_minutes_at_most_and_all_242() {
         for part in Part::value_variants() {
             assert!(
                 expected(*part) <= Duration::from_mins(20),
@@ -446,7 +463,7 @@ mod tests {
             );
         }
         let total: Duration = Part::value_variants().iter().copied().map(expected).sum();
-        assert!(total <= Duration::from_mins(205), "{total:?}");
+        assert!(total <= Duration::from_mins(242), "{total:?}");
     }
 
     #[test]
