@@ -113,6 +113,8 @@ impl Hosts {
                  -n {switch} link set port{number} master br0 up && ip -n {namespace} link set \
                  eth0 up"
             ));
+        }
+        for host in this.servers().chain([DESK, "switch"]) {
             for folder in ["etc/twinsite", "var/lib/twinsite", "run/twinsite"] {
                 fs::create_dir_all(this.of(host).join(folder)).unwrap();
             }

@@ -177,7 +177,10 @@ const TEST_GROUPS: [TestGroup; 25] = [
     },
     once(
         Part::Hosters,
-        &["operation::lifecycle::names", "operation::lifecycle::transit"],
+        &[
+            "operation::lifecycle::names",
+            "operation::lifecycle::transit",
+        ],
         18,
     ),
 ];
