@@ -203,7 +203,12 @@ fn restores_lost_rules_only_while_the_firewall_is_on(field: &Field) {
 
     // Two restorations take longer than one check at the other host.
     for _ in 0..2 {
-        gra.must("nft delete table inet twinsite_host");
+        let milliseconds = gra.must(
+            "began=$(date +%s%3N); nft flush ruleset
+             timeout 60 sh -c 'until nft list tables | grep -q twinsite_host; do :; done'
+             echo $(($(date +%s%3N) - began))",
+        );
+        println!("the rules returned after {milliseconds} ms");
         expect_open_ports(field, GRA, &[SSH, API, 8_081]);
     }
     assert!(!sbg.must("nft list tables").contains("twinsite_host"));

@@ -81,9 +81,14 @@ async fn measure_stalls(node: Arc<Context>) {
 
         let mut week = node.margins.week();
         week.advance(passed, is_owner);
-        week.record_stall(stall);
-        if is_owner && let Some(spec) = &state.spec {
-            week.note_owner_delay(stall, spec.profile);
+
+        // An election bridges the stall of a node that never owns an address.
+        let may_own = |spec: &&ClusterSpec| spec.node(node.me).is_some_and(|me| me.kind.may_own());
+        if let Some(spec) = state.spec.as_deref().filter(may_own) {
+            week.record_stall(stall);
+            if is_owner {
+                week.note_owner_delay(stall, spec.profile);
+            }
         }
     }
 }
