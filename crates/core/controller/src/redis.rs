@@ -21,6 +21,7 @@
 
 mod barrier;
 mod copies;
+mod external;
 mod fitness;
 mod forecast;
 mod impairment;
@@ -153,14 +154,15 @@ fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
 
 /// Returns the current Redis alarms.
 pub(crate) fn alarms(view: &View<'_>) -> Vec<Alarm> {
-    if is_managed(view) && !is_hidden(view) {
-        alarm(view)
-            .into_iter()
-            .chain(impairment::alarms(view))
-            .collect()
-    } else {
-        Vec::new()
+    if !is_managed(view) {
+        return external::alarms(view);
     }
+    if is_hidden(view) {
+        return Vec::new();
+    }
+
+    let impaired = impairment::alarms(view);
+    alarm(view).into_iter().chain(impaired).collect()
 }
 
 /// Whether the primary may serve the clients of a silent owner. The long lease is the problem then.

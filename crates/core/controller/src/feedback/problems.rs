@@ -397,7 +397,14 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
             // share that store, so Redis is blamed only if none is healthy.
             matches!(
                 alarm,
-                Some(Alarm::RedisImpaired { .. } | Alarm::RequestsFail { .. })
+                Some(
+                    Alarm::RedisImpaired { .. }
+                        | Alarm::RequestsFail { .. }
+                        | Alarm::NodeDegraded {
+                            kind: FaultKind::RedisEndpoint,
+                            ..
+                        }
+                )
             ) || route_fault(view, symptom) == Some(RouteFault::Requests)
                 || (!has_healthy_upstream(view) && upstreams::explain(view, symptom, |_| true))
         }

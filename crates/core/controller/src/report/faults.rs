@@ -51,10 +51,12 @@ pub enum FaultKind {
     /// The node lost a lease in the last day, or nearly did, by a delay that a slower profile
     /// tolerates.
     Timing,
+    /// The host's endpoint cannot use an external Redis. The leader finds this fault.
+    RedisEndpoint,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -74,6 +76,7 @@ impl FaultKind {
         Self::Firewall,
         Self::Listener,
         Self::Timing,
+        Self::RedisEndpoint,
     ];
 
     /// Returns the name in messages between nodes, and in logs.

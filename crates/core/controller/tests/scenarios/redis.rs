@@ -450,6 +450,29 @@ fn an_outage_of_an_external_redis_postpones_a_failback() {
 }
 
 #[test]
+fn an_endpoint_without_its_external_redis_is_an_alarm_and_moves_nothing() {
+    let mut cluster = Cluster::new(|spec| {
+        spec.redis.url = Some("redis://10.3.0.9:6379".to_owned());
+    });
+    let is_about_standby = |notice: &Notice| matches!(notice, Notice::AlarmRaised(Alarm::NodeDegraded { node: SBG_1, why, .. }) if why.contains("reaches no primary"));
+    let outage = Notice::AlarmRaised(Alarm::RedisMissing);
+
+    cluster.redis.without_external.insert(SBG_1);
+    cluster.run_until("a warning", |cluster| {
+        cluster.notices.iter().any(is_about_standby)
+    });
+    assert!(!cluster.notices.contains(&outage));
+
+    cluster.redis.without_external.insert(GRA_1);
+    cluster.run_until("an outage", |cluster| cluster.notices.contains(&outage));
+    assert_eq!(cluster.owner_node(), Some(GRA_1));
+
+    cluster.redis.without_external.clear();
+    let end = Notice::AlarmCleared(Alarm::RedisMissing);
+    cluster.run_until("its end", |cluster| cluster.notices.contains(&end));
+}
+
+#[test]
 fn the_primary_follows_the_floating_ip_without_loss() {
     let mut cluster = managed();
     cluster

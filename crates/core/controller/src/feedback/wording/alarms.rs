@@ -66,6 +66,10 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
             kind: FaultKind::Timing,
             ..
         } => "A short stall can cause a needless failover, and clients then reconnect.",
+        Alarm::NodeDegraded {
+            kind: FaultKind::RedisEndpoint,
+            ..
+        } => "The programs on that host cannot use Redis.",
         Alarm::NodeDegraded { .. } => {
             "That node may fail some clients, and is the last choice in a failover."
         }
@@ -198,7 +202,7 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
         ),
         Alarm::RedisMissing => (
             "No Redis is usable".to_owned(),
-            "`twinsite redis show` lists the reachable servers. Start one.",
+            "Start a server. For the managed Redis, `twinsite redis show` lists the reachable ones.",
         ),
         Alarm::CertificateNotRenewed { hosts, expires } => (
             match expires {
