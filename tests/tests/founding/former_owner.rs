@@ -8,6 +8,8 @@ use super::tutorial::TUTORIAL_HOSTS;
 use crate::operation::participant::Participant;
 use pnet_datalink::{Channel, Config};
 use serde_json::Value;
+use std::io::{ErrorKind, Read};
+use std::net::TcpStream;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 use twinsite_tests::{count, in_namespace, retry};
@@ -291,6 +293,51 @@ fn a_jump_of_the_clocks_disconnects_nobody() {
     );
 }
 
+/// Loses the other hosts, so that gra-1 serves under its long lease.
+fn leave_owner_alone(hosts: &Hosts) {
+    hosts.lose(WITNESS);
+    retry("the long lease", SOON, || {
+        let reasons = hosts
+            .shell(DESK, &format!("twinsite explain {CLIENT}"))
+            .stdout;
+        let reasons = String::from_utf8(reasons).unwrap();
+        reasons
+            .contains("has a long lease")
+            .then_some(())
+            .ok_or(reasons)
+    });
+    hosts.lose(SBG);
+}
+
+#[test]
+fn an_owner_that_regains_its_lease_resets_the_clients_that_it_has_lost() {
+    if !hosts::are_possible() {
+        return;
+    }
+    let hosts = start_cluster(&TUTORIAL_HOSTS, "--profile region");
+    settle_at_gra(&hosts);
+    leave_owner_alone(&hosts);
+
+    // This client only listens, so it cannot notice the loss of its connection.
+    let connect = || TcpStream::connect((FLOATING, 80)).unwrap();
+    let mut listener = in_namespace(&hosts.namespace(DESK), connect);
+    listener.set_read_timeout(Some(WATCH_TIME)).unwrap();
+
+    // The first pause lets the node record the connection.
+    let node = "$(cat /run/twinsite/twinsite-node.pid)";
+    hosts.run(
+        GRA,
+        &format!("sleep 0.5; kill -STOP {node}; sleep 1.5; kill -CONT {node}"),
+    );
+
+    let end = listener.read(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(end, Err(ErrorKind::ConnectionReset));
+    hosts.run(
+        DESK,
+        &format!("curl -sf --noproxy '*' --max-time 10 {FLOATING}"),
+    );
+}
+
 #[test]
 fn a_strangers_claim_disconnects_nobody_even_under_a_long_lease() {
     if !hosts::are_possible() {
@@ -314,18 +361,7 @@ fn a_strangers_claim_disconnects_nobody_even_under_a_long_lease() {
     };
     claim_for_two_leases();
 
-    hosts.lose(WITNESS);
-    retry("the long lease", SOON, || {
-        let reasons = hosts
-            .shell(DESK, &format!("twinsite explain {CLIENT}"))
-            .stdout;
-        let reasons = String::from_utf8(reasons).unwrap();
-        reasons
-            .contains("has a long lease")
-            .then_some(())
-            .ok_or(reasons)
-    });
-    hosts.lose(SBG);
+    leave_owner_alone(&hosts);
     claim_for_two_leases();
 
     participant.assert_connected();

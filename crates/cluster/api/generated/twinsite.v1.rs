@@ -6630,7 +6630,7 @@ pub struct TimingMargins {
     /// The running time that the measurements cover.
     #[prost(uint64, tag = "8")]
     pub observed_ms: u64,
-    /// The longest stall of the node's process. One that ended the process counts with the length of the lease.
+    /// The longest stall of the node's process. One that ended the process counts with the time until the kill.
     #[prost(uint64, tag = "9")]
     pub longest_stall_ms: u64,
     /// The median time of a commit to the node's disk.

@@ -183,17 +183,28 @@ fn a_needless_failover_is_a_warning_until_the_profile_changes() {
     describe_web_service(&mut field, "");
     assert_choice(&field, "--never-paused", "region", "of the pings are lost");
 
-    // The guardian kills the frozen node, so its successor must learn of the stall.
     let owner = field.host(GRA);
-    owner.must("systemctl kill --signal=STOP twinsite-node");
+    let signal = |name| format!("systemctl kill --signal={name} twinsite-node");
+    owner.must(&format!(
+        "{}; sleep 1.5; {}",
+        signal("STOP"),
+        signal("CONT")
+    ));
     let warning = ["WARNING", "lost its lease", "`twinsite spec profile wan`"];
     wait_for_status(&field, &warning);
 
     owner.wait("grep 'close_call\":{' /var/lib/twinsite/timing.json");
     owner.must("systemctl restart twinsite-node");
     wait_for_status(&field, &warning);
-    let timing = field.type_in("twinsite check --timing");
-    assert!(timing.contains("a stall of gra-1 took 850 ms"), "{timing}");
+
+    // The guardian kills a node that stays frozen, and the next process learns of that stall.
+    field.host(SBG).must(&signal("STOP"));
+    retry("the stall in the rating", SOON, || {
+        let rating = field.try_out("twinsite check --timing").out;
+        let has_stall = rating.contains("a stall of sbg-1 took 3000 ms");
+        has_stall.then_some(()).ok_or(rating)
+    });
+    wait_for_status(&field, &["Served, with 1 problem"]);
 
     let participant = Participant::join(&field.switch, FLOATING);
     field.type_in("twinsite spec profile wan");

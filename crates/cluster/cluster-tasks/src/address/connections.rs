@@ -126,6 +126,8 @@ struct LocalLog {
     connection_log: ConnectionLog,
     listeners: BTreeMap<NodeId, PeerSyncState>,
     served_at: BootTime,
+    /// The connections that were open when the token's lease last expired.
+    cut_off: Vec<ConnectionTuple>,
 }
 
 /// Replication state of one peer for one log.
@@ -160,7 +162,7 @@ impl Connections {
     }
 
     /// Returns all known connections, on any node, that were open at an address under tokens older
-    /// than `token`.
+    /// than `token`. It adds those that an expired lease has cut off under `token` itself.
     pub fn before(&self, ip: &FloatingIpName, token: Token) -> Vec<ConnectionTuple> {
         let known = self.lock();
         let older = (ip.clone(), Token::default())..(ip.clone(), token);
@@ -172,11 +174,25 @@ impl Connections {
             .copies
             .range(older)
             .flat_map(|(_, theirs)| theirs.copy.connections());
-        let mut all: Vec<_> = own.chain(theirs).collect();
+        let cut_off = known
+            .connection_logs
+            .range((ip.clone(), Token::default())..=(ip.clone(), token))
+            .flat_map(|(_, own)| own.cut_off.iter().copied());
+        let mut all: Vec<_> = own.chain(theirs).chain(cut_off).collect();
         drop(known);
         all.sort_unstable();
         all.dedup();
         all
+    }
+
+    /// Remembers the open connections of an address, before they are closed behind its fence. Their
+    /// clients learn nothing of that, so this node must reset them if it regains the address.
+    pub fn note_cut_off(&self, ip: &FloatingIpName) {
+        let mut known = self.lock();
+        let logs = known.connection_logs.iter_mut();
+        for (_, own) in logs.filter(|((name, _), own)| name == ip && own.connection_log.len() > 0) {
+            own.cut_off = own.connection_log.connections().collect();
+        }
     }
 
     /// Applies a peer's replication message. Returns the number of the last change in the replica.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use twinsite_controller::LeaseStopReason;
 use twinsite_floating_ip::{
-    AddressProvider, AddressProviderError, Fencing, Observation, ProviderFuture,
+    AddressProvider, AddressProviderError, Fencing, Observation, ProviderFuture, is_fence_removable,
 };
 use twinsite_guardian::{GuardianError, HeldAddress};
 use twinsite_model::{BootTime, DisabledRule, FloatingIpName, InterfaceName, Timing, Token};
@@ -585,8 +585,15 @@ impl Worker {
 /// slack. The owner of a routed address keeps serving after its lease, so a kill for a short stall
 /// would only cause an outage. Its slack is therefore a whole lease. If it is frozen, it is killed
 /// at the same time as any other holder.
+///
+/// If the kernel keeps the address blocked in any case, the successor needs no kill. A stall then
+/// costs the process only after the detection unit. That matters under a long lease, which would
+/// end with the process.
 fn guardian_deadline(fencing: Fencing, until: BootTime, timing: &Timing) -> (BootTime, Duration) {
     match fencing {
+        Fencing::KernelDeadline if !is_fence_removable() => {
+            (until + timing.detection_unit() - timing.lease, timing.slack)
+        }
         Fencing::KernelDeadline | Fencing::ExclusiveByGuardian => (until, timing.slack),
         Fencing::RoutedToOne => (until + timing.lease - timing.slack, timing.lease),
     }

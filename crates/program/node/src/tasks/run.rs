@@ -207,10 +207,12 @@ async fn run_node(
         proxy.set_state_in_doubt(true);
     }
 
+    let connections = Connections::default();
     let start_relay = |proxy| {
         HostRelay::start(
             &loaded,
             proxy,
+            connections.clone(),
             credentials.clone(),
             &node.supervisor,
             relay_runtime,
@@ -222,7 +224,7 @@ async fn run_node(
         sessions,
         sessions_at_start: loaded.spec.sessions.clone(),
         older_installed_version: parking_lot::Mutex::default(),
-        connections: Connections::default(),
+        connections: connections.clone(),
         relay: proxy.clone().map(start_relay),
         proxy,
         transit,

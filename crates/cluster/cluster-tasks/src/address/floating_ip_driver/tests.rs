@@ -26,6 +26,14 @@ fn only_a_routed_address_gets_more_slack_and_no_freeze_lasts_longer() {
     );
 }
 
+#[test]
+fn region_kills_a_fenced_holder_as_late_as_wan() {
+    let timing = Timing::of(twinsite_model::Profile::Region);
+    let deadline = |fencing| guardian_deadline(fencing, until(850), &timing).0;
+    assert_eq!(deadline(Fencing::KernelDeadline), until(3_000));
+    assert_eq!(deadline(Fencing::ExclusiveByGuardian), until(850));
+}
+
 /// Only the latest grant is queued while the worker is busy, and a stop cancels it.
 #[test]
 fn only_the_latest_grant_is_queued() {

@@ -25,7 +25,8 @@ use tokio::runtime::Handle;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{
-    ClientTraffic, NodeRuntime, Relay, RelayKernel, Supervisor, can_keep, record_task_progress,
+    ClientTraffic, Connections, NodeRuntime, Relay, RelayKernel, Supervisor, can_keep,
+    record_task_progress,
 };
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::FaultKind;
@@ -71,6 +72,7 @@ pub(crate) struct HostRelay {
     /// Cancelled when routed addresses must stop accepting new connections.
     pub(crate) closing: CancellationToken,
     /// Set while new clients of routed addresses wait for a successor.
+    connections: Connections,
     hold: Arc<Mutex<Option<HandshakeHold>>>,
     me: NodeId,
     spec: Arc<ArcSwap<ClusterSpec>>,
@@ -109,6 +111,7 @@ impl HostRelay {
     pub(crate) fn start(
         loaded: &HostConfig,
         proxy: Proxy,
+        connections: Connections,
         credentials: LiveCredentials,
         supervisor: &Supervisor,
         runtime: &Handle,
@@ -187,6 +190,7 @@ impl HostRelay {
             predecessors: Arc::default(),
             credentials,
             closing: CancellationToken::new(),
+            connections,
             hold: Arc::default(),
             me: loaded.me.id,
             spec,

@@ -73,7 +73,10 @@ impl ClientConnections for HostRelay {
     ) -> BoxFuture<'a, ()> {
         let mode = match why {
             LeaseStopReason::Planned => CloseMode::Planned,
-            LeaseStopReason::Involuntary => CloseMode::Involuntary,
+            LeaseStopReason::Involuntary => {
+                self.connections.note_cut_off(ip);
+                CloseMode::Involuntary
+            }
         };
         let close = move || {
             let proxy = self.proxy.clone();

@@ -41,10 +41,11 @@ pub(super) async fn run(shared: &NodeShared, data: &Path) {
         };
 
         if in_data(&data, week_file::take_kill_note).await == Some(true) {
-            // The stall might have lasted any time, but at least until the lease ended.
+            // The stall might have lasted any time, but the guardian has waited this long.
+            let stall = spec.timing().detection_unit();
             let mut week = node.margins.week();
-            week.record_stall(spec.timing().lease);
-            week.note_owner_delay(spec.timing().lease, spec.profile);
+            week.record_stall(stall);
+            week.note_owner_delay(stall, spec.profile);
         }
 
         let week = node.margins.week().clone();
@@ -122,7 +123,8 @@ fn warning(spec: &ClusterSpec, week: &Week) -> Option<String> {
     };
 
     Some(format!(
-        "it {outcome} its lease in the last day, by a stall of {delay} ms or more; `{profile}` \
-         tolerates {tolerated} ms, and `twinsite spec profile {remedy}` raises that to {by_remedy} ms"
+        "it {outcome} its lease in the last day, because it or its way to the leader stalled for \
+         {delay} ms; `{profile}` tolerates {tolerated} ms, and `twinsite spec profile {remedy}` \
+         raises that to {by_remedy} ms"
     ))
 }
