@@ -116,7 +116,7 @@ impl ReleaseObserver for ReleaseBroadcaster {
         // A slow disk must not delay the release.
         let data = self.data.clone();
         drop(tokio::task::spawn_blocking(move || {
-            week_file::note_kill(&data)
+            week_file::note_kill(&data);
         }));
     }
 
