@@ -152,6 +152,7 @@ impl SimulationRun {
             ClusterFault::ProviderAway => self.provider_away(),
             ClusterFault::MovedByHand => self.moved_by_hand(id),
             ClusterFault::Upgrade => {
+                self.oracle.has_mixed_founders |= !self.oracle.is_founded;
                 self.nodes[node].format = Format::NEWEST;
                 self.nodes[node].end();
             }

@@ -635,7 +635,7 @@ impl SimulationRun {
     }
 
     /// Checks that a node did not stop because it cannot decode a log entry. Only a member that a
-    /// majority has preceded may have to.
+    /// majority or a newer founder has preceded may have to.
     fn check_stop(&mut self, node: usize) {
         let id = self.nodes[node].id;
         let node = &self.nodes[node];
@@ -643,7 +643,8 @@ impl SimulationRun {
             .peek(|raft| raft.status().borrow().stopped.clone())
             .flatten();
         let recorded = &self.oracle.recorded;
-        let is_late = !recorded.contains(&id) && 2 * recorded.len() > self.nodes.len();
+        let is_preceded = 2 * recorded.len() > self.nodes.len() || self.oracle.has_mixed_founders;
+        let is_late = !recorded.contains(&id) && is_preceded;
         if !is_late && let Some(RaftStopReason::Undecodable { why, .. }) = stopped {
             self.oracle
                 .report(Rule::Readable, Executor::now(), format!("{id}: {why}"));

@@ -47,6 +47,8 @@ pub(crate) struct Oracle {
     pub(crate) is_founded: bool,
     /// The nodes whose start the cluster has recorded.
     pub(crate) recorded: std::collections::BTreeSet<NodeId>,
+    /// Whether a node was upgraded before the founding. The cluster then may begin at its format.
+    pub(crate) has_mixed_founders: bool,
     /// Terms that had a leader.
     pub(crate) elections: u64,
     /// Number of owner changes while a provider call under the previous token was in flight.

@@ -26,8 +26,9 @@ pub(crate) struct DurabilityChecker {
     newest: Option<Token>,
     /// The incarnation of the newest primary's server.
     last: Option<RedisIncarnation>,
-    /// The agreed server incarnation for each token.
-    incarnations: BTreeMap<Token, RedisIncarnation>,
+    /// The agreed server incarnation for each token, and its successors under a long lease. A reply
+    /// of a killed server may arrive after its successor has started.
+    incarnations: BTreeMap<Token, Vec<RedisIncarnation>>,
     /// Reported loss that is not checked yet: the time since which writes may be lost.
     unchecked_loss: TrueTime,
     /// Acknowledged writes, with the time of each.
@@ -102,7 +103,7 @@ impl DurabilityChecker {
         if let Some(agreed) = self
             .incarnations
             .get(&under)
-            .filter(|agreed| **agreed != incarnation)
+            .filter(|agreed| !agreed.contains(&incarnation))
         {
             let detail = format!(
                 "a write under {under} is answered by server incarnation {incarnation:?}, but \
@@ -135,7 +136,10 @@ impl DurabilityChecker {
             })
         });
         if let Some(incarnation) = with_data.flatten() {
-            self.incarnations.insert(primary.token, incarnation);
+            let agreed = self.incarnations.entry(primary.token).or_default();
+            if !agreed.contains(&incarnation) {
+                agreed.push(incarnation);
+            }
         }
     }
 
@@ -187,7 +191,8 @@ impl DurabilityChecker {
         let is_requested = self.requested.get(&primary.node) == Some(&self.newest);
         self.newest = Some(primary.token);
         self.appointed += 1;
-        self.incarnations.insert(primary.token, primary.incarnation);
+        self.incarnations
+            .insert(primary.token, vec![primary.incarnation]);
 
         self.excuse_synchronous_writes(primary, is_requested);
 
