@@ -204,6 +204,7 @@ fn a_needless_failover_is_a_warning_until_the_profile_changes() {
         let has_stall = rating.contains("a stall of sbg-1 took 3000 ms");
         has_stall.then_some(()).ok_or(rating)
     });
+    field.type_in("twinsite breaker reset");
     wait_for_status(&field, &["Served, with 1 problem"]);
 
     let participant = Participant::join(&field.switch, FLOATING);

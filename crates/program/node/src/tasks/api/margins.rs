@@ -42,7 +42,8 @@ pub(super) fn recorded(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMar
     }
 }
 
-/// Like [`recorded`], but measures the links and the disk now. A new node has too few samples.
+/// Like [`recorded`], but measures the links and the disk now. A new node has too few samples, and
+/// its worst round trips are those of the hosts' busy start.
 pub(super) async fn measured(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMargins {
     let end = Instant::now() + MEASURING_TIME;
     let voters: Vec<_> = shared.node.raft.status().borrow().voters().collect();
@@ -54,6 +55,8 @@ pub(super) async fn measured(shared: &NodeShared, spec: &ClusterSpec) -> v1::Tim
     let (farthest_voter, round_trip_ms) = named(spec, round_trips.max_by_key(|(_, time)| *time));
     let losses = links.iter().map(|(_, pings)| lost_share(pings));
     v1::TimingMargins {
+        worst_voter: farthest_voter.clone(),
+        worst_round_trip_ms: round_trip_ms,
         farthest_voter,
         round_trip_ms,
         commit_ms: millis(median(&commits)),
