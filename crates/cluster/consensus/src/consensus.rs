@@ -61,7 +61,7 @@ pub(crate) struct RaftHandleState<RT: AsyncRuntime> {
     /// Whether the node is ready to participate.
     ready: watch::Sender<bool>,
     proposals: Semaphore,
-    sending_rules: SharedRules<RT>,
+    pub(crate) sending_rules: SharedRules<RT>,
 }
 
 impl<RT: AsyncRuntime> Clone for Consensus<RT> {
@@ -147,7 +147,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             .map(|(member, address)| network.peer(*member, address, RaftTrafficClass::Urgent))
             .collect();
         let parts = RaftParts {
-            network,
+            network: network.clone(),
             log: log.clone(),
             machine,
         };
@@ -176,6 +176,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         drop(RT::spawn(consensus.clone().stop_if_outnumbered()));
         drop(RT::spawn(consensus.clone().follow_status(parts)));
         drop(RT::spawn(consensus.clone().run_election_timer()));
+        drop(RT::spawn(consensus.clone().nominate_while_quiet(network)));
         drop(RT::spawn(consensus.clone().limit_log(log)));
         Ok(consensus)
     }

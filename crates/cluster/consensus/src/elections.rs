@@ -1,5 +1,6 @@
 //! Starts elections at the times of the schedule.
 
+mod nomination;
 pub(crate) mod quiet_periods;
 pub(crate) mod schedule;
 

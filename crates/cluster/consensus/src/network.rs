@@ -53,6 +53,23 @@ impl<RT: AsyncRuntime> SendingRules<RT> {
             quiet_periods: QuietPeriods::default(),
         }))
     }
+
+    /// Whether the leader of this term must send no entries and no heartbeats now.
+    pub(crate) fn is_quiet(&self, term: u64) -> bool {
+        self.quiet_periods.is_quiet(term, self.lost_heartbeat())
+    }
+
+    /// Returns the time until the leader of this term falls silent, unless a quorum confirms it.
+    pub(crate) fn patience_left(&self, term: u64) -> Option<Duration> {
+        self.quiet_periods
+            .patience_left(term, self.lost_heartbeat())
+    }
+
+    /// Returns the time that a lost heartbeat costs because of the voters' distance.
+    fn lost_heartbeat(&self) -> Duration {
+        let longest = self.timeout_floors.values().max();
+        longest.copied().unwrap_or_default()
+    }
 }
 
 pub(crate) type SharedRules<RT> = Arc<Mutex<SendingRules<RT>>>;
@@ -151,14 +168,7 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
 
     /// Fails while the leader with this vote must send nothing.
     fn check_may_send(&self, vote: &Vote) -> Result<(), Unreachable<Types<RT>>> {
-        let rules = self.rules.lock();
-        let lost_heartbeat = rules.timeout_floors.values().max().copied();
-        let lost_heartbeat = lost_heartbeat.unwrap_or_default();
-
-        if rules
-            .quiet_periods
-            .is_quiet(vote.leader_id.term, lost_heartbeat)
-        {
+        if self.rules.lock().is_quiet(vote.leader_id.term) {
             return Err(Unreachable::from_string("this leader has no quorum"));
         }
         Ok(())
@@ -281,6 +291,33 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
                 last_log_id: result.last.map(wire::to_log_id),
             }),
             _ => Err(RaftCallError::Nonsense),
+        }
+    }
+
+    /// Tells the peer which voter takes over the leadership. That voter stands at once.
+    pub(crate) async fn request_election(
+        &self,
+        request: TransferLeaderRequest<Types<RT>>,
+        ttl: Duration,
+    ) -> Result<TransferLeaderResponse<Types<RT>>, RPCError<Types<RT>>> {
+        let transfer = pb::Transfer {
+            vote: Some(wire::from_vote(request.from_leader())),
+            to: *request.to_node_id(),
+            last: request.last_log_id().map(wire::from_log_id),
+        };
+
+        match self
+            .call(RaftTrafficClass::Urgent, Ask::Transfer(transfer), ttl)
+            .await
+        {
+            Ok(Answer::Transfer(result)) if result.declined.is_empty() => Ok(Ok(())),
+            // openraft only prints this error, so the peer's message need not be parsed.
+            Ok(Answer::Transfer(_)) => Ok(Err(TransferLeaderError::LogNotFlushed {
+                expected: request.last_log_id().copied(),
+                actual: None,
+            })),
+            Ok(_) => Err(self.error(RaftCallError::Nonsense, RPCTypes::TransferLeader, ttl)),
+            Err(failed) => Err(self.error(failed, RPCTypes::TransferLeader, ttl)),
         }
     }
 
@@ -443,25 +480,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types<RT>>, RPCError<Types<RT>>> {
         let ttl = self.timeout(option.soft_ttl());
-        let transfer = pb::Transfer {
-            vote: Some(wire::from_vote(request.from_leader())),
-            to: *request.to_node_id(),
-            last: request.last_log_id().map(wire::from_log_id),
-        };
-
-        match self
-            .call(RaftTrafficClass::Urgent, Ask::Transfer(transfer), ttl)
-            .await
-        {
-            Ok(Answer::Transfer(result)) if result.declined.is_empty() => Ok(Ok(())),
-            // openraft only prints this error, so the peer's message need not be parsed.
-            Ok(Answer::Transfer(_)) => Ok(Err(TransferLeaderError::LogNotFlushed {
-                expected: request.last_log_id().copied(),
-                actual: None,
-            })),
-            Ok(_) => Err(self.error(RaftCallError::Nonsense, RPCTypes::TransferLeader, ttl)),
-            Err(failed) => Err(self.error(failed, RPCTypes::TransferLeader, ttl)),
-        }
+        self.request_election(request, ttl).await
     }
 }
 

@@ -28,6 +28,13 @@ struct Confirmation<Time> {
     election_max: Duration,
 }
 
+impl<Time> Confirmation<Time> {
+    /// Returns the time for which a leader keeps sending without a quorum.
+    fn patience(&self, lost_heartbeat: Duration) -> Duration {
+        self.election_max + LOST_HEARTBEATS * lost_heartbeat
+    }
+}
+
 impl<Time> Default for QuietPeriods<Time> {
     fn default() -> Self {
         Self { confirmation: None }
@@ -55,11 +62,10 @@ impl<Time: Instant> QuietPeriods<Time> {
     /// Whether the leader of this term must send nothing now. `lost_heartbeat` is the time that a
     /// lost heartbeat costs because of the voters' distance.
     pub(crate) fn is_quiet(&self, term: u64, lost_heartbeat: Duration) -> bool {
-        let confirmation = self.confirmation.as_ref();
-        let Some(confirmation) = confirmation.filter(|known| known.term == term) else {
+        let Some(confirmation) = self.in_term(term) else {
             return false;
         };
-        let patience = confirmation.election_max + LOST_HEARTBEATS * lost_heartbeat;
+        let patience = confirmation.patience(lost_heartbeat);
         let Some(overdue) = confirmation.at.elapsed().checked_sub(patience) else {
             return false;
         };
@@ -68,5 +74,17 @@ impl<Time: Instant> QuietPeriods<Time> {
         let period = 2 * confirmation.election_max;
         let is_quiet = (overdue.as_nanos() / period.as_nanos()).is_multiple_of(2);
         DisabledRule::LeaderWithoutQuorumSpeaks.hook(is_quiet, false)
+    }
+
+    /// Returns the time until the first quiet period; `None` once it has begun.
+    pub(crate) fn patience_left(&self, term: u64, lost_heartbeat: Duration) -> Option<Duration> {
+        let confirmation = self.in_term(term)?;
+        let patience = confirmation.patience(lost_heartbeat);
+        Some(patience.saturating_sub(confirmation.at.elapsed())).filter(|left| !left.is_zero())
+    }
+
+    fn in_term(&self, term: u64) -> Option<&Confirmation<Time>> {
+        let confirmation = self.confirmation.as_ref();
+        confirmation.filter(|known| known.term == term)
     }
 }

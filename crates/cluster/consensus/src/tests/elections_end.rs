@@ -1,7 +1,8 @@
 //! An election ends, although votes are slow or a leader without a quorum is still heard.
 
-use super::harness::{Cluster, timing};
+use super::harness::{Cluster, proposal, timing};
 use crate::ElectionBias;
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_model::{NodeId, Profile, Timing};
 
@@ -90,4 +91,57 @@ async fn a_distant_leader_does_not_fall_silent() {
 
         assert_eq!(leader.status().borrow().term, term, "{round_trip:?}");
     }
+}
+
+/// The owner's last grant may be older than the fault by one interval of its renewals.
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_links_turn_slow_is_replaced_before_a_lease_ends() {
+    let timing = Timing::of(Profile::Region);
+    let usual_round_trip = Duration::from_millis(10);
+
+    for round_trip in (100..=1_200).step_by(50).map(Duration::from_millis) {
+        let cluster = Cluster::start_with(3, |options| {
+            *options = options.with_timing(Timing::of(Profile::Region));
+        })
+        .await;
+        cluster.propose("before").await;
+        cluster.wait_applied_on_all("before").await;
+
+        for (id, node) in &cluster.nodes {
+            cluster.net.set_distance(*id, usual_round_trip / 4);
+            node.set_round_trips((1..=3).map(|peer| (NodeId(peer), usual_round_trip)));
+            node.set_election_order(&[1, 2, 3].map(NodeId));
+        }
+        let leader = cluster.leader().await.node().0;
+
+        cluster.net.set_distance(leader, round_trip / 2);
+        let slowed_at = Instant::now();
+        cluster.leader_among(&cluster.others(leader)).await;
+
+        let took = slowed_at.elapsed();
+        assert!(
+            took < timing.renewal_delay_max(),
+            "{round_trip:?}: {took:?}"
+        );
+    }
+}
+
+/// The successor is unreachable or lacks an entry, so that only the leader can go on.
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_nomination_has_failed_still_leads() {
+    let mut cluster = Cluster::start(3).await;
+    for node in cluster.nodes.values() {
+        node.set_election_order(&[1, 2, 3].map(NodeId));
+    }
+    let leader = cluster.leader().await;
+    let [successor, third] = cluster.others(leader.node().0).try_into().unwrap();
+
+    cluster.net.cut(successor, &[leader.node().0], true);
+    leader.propose(&proposal("missed")).await.unwrap();
+    cluster.stop(third).await;
+    sleep(2 * timing().election_max).await;
+    cluster.net.cut(successor, &[leader.node().0], false);
+
+    cluster.propose("after").await;
+    cluster.wait_applied_on_all("missed").await;
 }

@@ -64,6 +64,8 @@ struct Links {
     blocked: BTreeSet<MessageKind>,
     sent: Vec<(u64, u64, MessageKind)>,
     answers_take: Duration,
+    /// The time that each message from or to a node takes.
+    distances: BTreeMap<u64, Duration>,
 }
 
 /// The in-memory network.
@@ -127,6 +129,17 @@ impl Net {
     /// Delays every later response by this much.
     pub(crate) fn delay_answers(&self, by: Duration) {
         self.links.lock().answers_take = by;
+    }
+
+    /// Delays every later message from or to a node by this much.
+    pub(crate) fn set_distance(&self, node: u64, one_way: Duration) {
+        self.links.lock().distances.insert(node, one_way);
+    }
+
+    fn distance(&self, one: u64, other: u64) -> Duration {
+        let distances = &self.links.lock().distances;
+        let ends = [one, other].map(|node| distances.get(&node).copied());
+        ends.into_iter().flatten().sum()
     }
 
     pub(crate) fn sent(&self) -> Vec<(u64, u64, MessageKind)> {
@@ -193,7 +206,19 @@ impl Transport for MemoryTransport {
         };
         let inbound = self.net.reach(self.from, to.node.0, kind)?;
 
-        let answer = inbound.exchange(message).await?;
+        let one_way = self.net.distance(self.from, to.node.0);
+        let answer = if one_way.is_zero() {
+            inbound.exchange(message).await?
+        } else {
+            // A message under way arrives, even if its sender has stopped waiting.
+            let round_trip = tokio::spawn(async move {
+                tokio::time::sleep(one_way).await;
+                let answer = inbound.exchange(message).await;
+                tokio::time::sleep(one_way).await;
+                answer
+            });
+            round_trip.await.unwrap()?
+        };
         self.net.release().await;
         self.net.answer(self.from, to.node.0)?;
         Ok(answer)

@@ -81,6 +81,7 @@ exercises![
     "public-loss",
     "light-loss-everywhere",
     "region-lossy",
+    "region-slow-leader",
     "upstreams-unreachable",
     "resolver-silent",
     "standby-no-route",
