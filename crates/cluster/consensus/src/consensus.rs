@@ -176,7 +176,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         drop(RT::spawn(consensus.clone().stop_if_outnumbered()));
         drop(RT::spawn(consensus.clone().follow_status(parts)));
         drop(RT::spawn(consensus.clone().run_election_timer()));
-        drop(RT::spawn(consensus.clone().nominate_while_quiet(network)));
+        drop(RT::spawn(consensus.clone().nominate_successors(network)));
         drop(RT::spawn(consensus.clone().limit_log(log)));
         Ok(consensus)
     }

@@ -55,18 +55,12 @@ impl<RT: AsyncRuntime> SendingRules<RT> {
     }
 
     /// Whether the leader of this term must send no entries and no heartbeats now.
-    pub(crate) fn is_quiet(&self, term: u64) -> bool {
+    fn is_quiet(&self, term: u64) -> bool {
         self.quiet_periods.is_quiet(term, self.lost_heartbeat())
     }
 
-    /// Returns the time until the leader of this term falls silent, unless a quorum confirms it.
-    pub(crate) fn patience_left(&self, term: u64) -> Option<Duration> {
-        self.quiet_periods
-            .patience_left(term, self.lost_heartbeat())
-    }
-
     /// Returns the time that a lost heartbeat costs because of the voters' distance.
-    fn lost_heartbeat(&self) -> Duration {
+    pub(crate) fn lost_heartbeat(&self) -> Duration {
         let longest = self.timeout_floors.values().max();
         longest.copied().unwrap_or_default()
     }

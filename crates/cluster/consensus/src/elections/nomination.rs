@@ -16,8 +16,9 @@ use openraft::{AsyncRuntime, ServerState};
 use std::time::Duration;
 
 impl<RT: AsyncRuntime> Consensus<RT> {
-    /// Nominates a successor throughout each quiet period of this leader, until the node stops.
-    pub(crate) async fn nominate_while_quiet<T: Transport>(self, network: Network<RT, T>) {
+    /// Nominates a successor whenever this node leads and has just lost its quorum. Returns when the
+    /// node stops.
+    pub(crate) async fn nominate_successors<T: Transport>(self, network: Network<RT, T>) {
         let mut status = self.status();
         loop {
             let next = status.wait_for(|status| status.is_leader || status.stopped.is_some());
@@ -26,17 +27,27 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 _ => return,
             };
 
-            // Each attempt may take another connection, and some of them may not be open yet.
-            let interval = self.timing().heartbeat / 2;
-            let (is_quiet, patience_left) = {
+            let (age, lost_heartbeat) = {
                 let rules = self.shared.sending_rules.lock();
-                (rules.is_quiet(term), rules.patience_left(term))
+                let age = rules.quiet_periods.confirmation_age(term);
+                (age.unwrap_or_default(), rules.lost_heartbeat())
             };
 
-            if is_quiet {
+            // A distant leader's newest confirmation is up to two round trips old, and a lost
+            // heartbeat doubles that.
+            let timing = self.timing();
+            let begins = timing.election_max.max(2 * lost_heartbeat);
+            // Later, the voters have begun an election by themselves.
+            let ends = begins + 2 * timing.election_max;
+
+            if age < begins {
+                RT::sleep(begins.saturating_sub(age)).await;
+            } else if age < ends {
+                // Each attempt may take another connection, and some of them may not be open yet.
+                let interval = timing.heartbeat / 2;
                 join(self.nominate(&network, interval), RT::sleep(interval)).await;
             } else {
-                RT::sleep(patience_left.unwrap_or(interval)).await;
+                RT::sleep(timing.heartbeat).await;
             }
         }
     }

@@ -28,13 +28,6 @@ struct Confirmation<Time> {
     election_max: Duration,
 }
 
-impl<Time> Confirmation<Time> {
-    /// Returns the time for which a leader keeps sending without a quorum.
-    fn patience(&self, lost_heartbeat: Duration) -> Duration {
-        self.election_max + LOST_HEARTBEATS * lost_heartbeat
-    }
-}
-
 impl<Time> Default for QuietPeriods<Time> {
     fn default() -> Self {
         Self { confirmation: None }
@@ -65,7 +58,7 @@ impl<Time: Instant> QuietPeriods<Time> {
         let Some(confirmation) = self.in_term(term) else {
             return false;
         };
-        let patience = confirmation.patience(lost_heartbeat);
+        let patience = confirmation.election_max + LOST_HEARTBEATS * lost_heartbeat;
         let Some(overdue) = confirmation.at.elapsed().checked_sub(patience) else {
             return false;
         };
@@ -76,11 +69,9 @@ impl<Time: Instant> QuietPeriods<Time> {
         DisabledRule::LeaderWithoutQuorumSpeaks.hook(is_quiet, false)
     }
 
-    /// Returns the time until the first quiet period; `None` once it has begun.
-    pub(crate) fn patience_left(&self, term: u64, lost_heartbeat: Duration) -> Option<Duration> {
-        let confirmation = self.in_term(term)?;
-        let patience = confirmation.patience(lost_heartbeat);
-        Some(patience.saturating_sub(confirmation.at.elapsed())).filter(|left| !left.is_zero())
+    /// Returns the age of the newest message that a quorum has acknowledged in this term.
+    pub(crate) fn confirmation_age(&self, term: u64) -> Option<Duration> {
+        Some(self.in_term(term)?.at.elapsed())
     }
 
     fn in_term(&self, term: u64) -> Option<&Confirmation<Time>> {
