@@ -97,7 +97,15 @@ impl Hosts {
             let codes = [FIRST_ENTRANCE, second].map(|entrance| self.request(entrance));
             (codes == [Some(0); 2])
                 .then_some(())
-                .ok_or(format!("curl exits with {codes:?}"))
+                .ok_or_else(|| format!("curl exits with {codes:?}\n{}", self.cluster_view()))
         });
+    }
+
+    /// Returns what the cluster says of itself, for the message of a failure.
+    fn cluster_view(&self) -> String {
+        let commands = "export TWINSITE_CLIENT=meet/people/admin/client.toml
+                        twinsite status || true
+                        twinsite explain";
+        String::from_utf8_lossy(&self.shell(DESK, commands).stdout).into_owned()
     }
 }

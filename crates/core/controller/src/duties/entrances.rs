@@ -71,13 +71,15 @@ impl EntranceJudge {
         // A closure makes clients reconnect, so a brief deficit causes none. Two nodes also need a
         // round of probes to notice the same failure.
         let long_delay = view.long_delay();
-        let before = before.unwrap_or_else(|| History::new(view.now));
+        let node = provider_calls::receiver(view, ip);
+        let before = before.filter(|history| history.node == node);
+        let before = before.unwrap_or_else(|| History::new(view.now, node));
         let history = self.histories.entry(ip.name.clone()).or_insert(before);
 
         let Some([first_entrance, second_entrance]) = both_entrances(view, first, ip) else {
             match silence_start(view, ip) {
                 Some(since) => history.record(view.now, Condition::Silent { since }, long_delay),
-                None => *history = History::new(view.now),
+                None => *history = History::new(view.now, node),
             }
 
             // No order reaches a silent node. A closed entrance still opens if the first has

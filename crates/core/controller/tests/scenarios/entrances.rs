@@ -340,3 +340,23 @@ fn a_lossy_link_to_the_active_site_closes_it() {
 
     cluster.run_until("the closure", is_closed);
 }
+
+#[test]
+fn another_node_does_not_wait_out_the_loss_of_the_former() {
+    let mut cluster = cluster();
+    cluster.adjust_report = |report| {
+        let seen = report.floating_ips.entry(second()).or_default();
+        seen.observer.quality = twinsite_controller::PathQuality::Lossy;
+    };
+    cluster.run_until("the closure", is_closed);
+
+    cluster.adjust_report = |_| {};
+    cluster.run(30 * SECOND);
+    assert!(is_closed(&cluster), "no probe can show the repair");
+
+    let mut spec = twinsite_model::ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
+    spec.floating_ips[1].node = "sbg-2".parse().ok();
+    cluster.commit(Command::ApplySpec { spec: spec.into() });
+    cluster.run(30 * SECOND);
+    assert!(!is_closed(&cluster));
+}

@@ -2,7 +2,7 @@
 //! then closes the entrance too.
 
 use std::time::Duration;
-use twinsite_model::BootTime;
+use twinsite_model::{BootTime, NodeId};
 
 /// The result of one comparison with the first entrance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub(super) enum Condition {
 /// The recent conditions of one second entrance.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct History {
+    /// The entrance's node, once it is known. Its replacement inherits none of its trouble.
+    pub(super) node: Option<NodeId>,
     condition: Condition,
     changed_at: BootTime,
     judged_at: BootTime,
@@ -30,8 +32,9 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) const fn new(now: BootTime) -> Self {
+    pub(super) const fn new(now: BootTime, node: Option<NodeId>) -> Self {
         Self {
+            node,
             condition: Condition::Sound,
             changed_at: now,
             judged_at: now,
