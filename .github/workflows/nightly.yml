@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [crates, address, cluster, founding, meetings, operation, traffic, rehearsal, packages, deploy, hosters, core-drills, wan-drills, region-drills, provider-drills, lab-drills, other-drills, fuzz, models, simulation]
+        part: [crates, address, cluster, founding, meetings, operation, traffic, rehearsal, packages, deploy, hosters, proofs, core-drills, wan-drills, region-drills, provider-drills, lab-drills, other-drills, fuzz, models, simulation]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:

@@ -14,6 +14,7 @@ mod names;
 mod one_site;
 mod operate;
 mod ovh;
+mod proofs;
 mod services;
 mod situations;
 mod traffic;

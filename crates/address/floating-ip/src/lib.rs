@@ -31,9 +31,9 @@ pub use netlink::{
     tickle_clients,
 };
 pub use netlink::{
-    HandshakeHold, IceCheck, IceCheckReader, RelayDevice, RuleComments, client_path,
-    established_peers, is_fence_removable, last_ack_age, open_connections, probe_client,
-    relay_obstacle, second_gate_socket,
+    HandshakeHold, IceCheck, IceCheckReader, RelayDevice, RuleComments, SegmentProbe, client_path,
+    established_peers, is_assigned_by_host, is_fence_removable, last_ack_age, open_connections,
+    probe_client, relay_obstacle, second_gate_socket, stalled_handshakes,
 };
 pub use pause::may_be_paused;
 pub use provider::{

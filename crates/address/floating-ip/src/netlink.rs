@@ -45,10 +45,13 @@ pub use inspect::client_path::{ClientPath, NetworkReading, client_path, is_beyon
 pub use inspect::listeners::{HostListener, HostListeners, Program};
 pub use inspect::open_connections::{
     OpenConnection, abort_connections, abort_listeners, established_peers, last_ack_age,
-    open_connections, sending_connections,
+    open_connections, sending_connections, stalled_handshakes,
 };
-pub use inspect::preflight::{ExpectedHolder, HostFinding, obstacle, preflight_check};
+pub use inspect::preflight::{
+    ExpectedHolder, HostFinding, is_assigned_by_host, obstacle, preflight_check,
+};
 pub use inspect::rule_comments::RuleComments;
+pub use neighbours::segment::SegmentProbe;
 pub use neighbours::tickle::tickle_clients;
 pub use relay::{HandshakeHold, RelayDevice, probe_client, relay_obstacle};
 pub use reply_routes::{ReplyRoute, route_replies};

@@ -1781,7 +1781,7 @@ pub struct FloatingIpTruth {
     /// The ids of the nodes at which clients may still arrive. A provider may route them to a former owner for minutes.
     #[prost(uint64, repeated, tag = "10")]
     pub receivers: ::prost::alloc::vec::Vec<u64>,
-    /// What a failover needs and nothing has tested, in one line each.
+    /// The parts of a client's path that nothing has tested, in one line each.
     #[prost(string, repeated, tag = "11")]
     pub untested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// What the rehearsals of its spare wait for; empty if they wait for nothing.
@@ -1979,6 +1979,35 @@ pub struct Explanation {
     pub candidates: ::prost::alloc::vec::Vec<Candidate>,
     #[prost(uint32, optional, tag = "8")]
     pub tolerated_failures: ::core::option::Option<u32>,
+    /// What is known of each part of a client's path, at each candidate. Only the leader knows it.
+    #[prost(message, repeated, tag = "9")]
+    pub proofs: ::prost::alloc::vec::Vec<Proof>,
+}
+/// What is known of one part of a client's path at one candidate.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Proof {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    /// The kind of the part, such as `port` or `media`. Later versions may add kinds.
+    #[prost(string, tag = "3")]
+    pub kind: ::prost::alloc::string::String,
+    /// The part for people, such as "port 443".
+    #[prost(string, tag = "4")]
+    pub part: ::prost::alloc::string::String,
+    /// `proved`, `failed` or `untested`.
+    #[prost(string, tag = "5")]
+    pub finding: ::prost::alloc::string::String,
+    /// The longest time since a proved part has worked, in milliseconds.
+    #[prost(uint64, optional, tag = "6")]
+    pub age_ms: ::core::option::Option<u64>,
+    /// Why the part has failed or is untested.
+    #[prost(string, tag = "7")]
+    pub why: ::prost::alloc::string::String,
+    /// How to make an untested part testable; empty if that needs only time.
+    #[prost(string, tag = "8")]
+    pub remedy: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnerExplanation {

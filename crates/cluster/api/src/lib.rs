@@ -14,6 +14,7 @@ mod hub;
 pub mod json;
 mod open_ports;
 pub mod profiles;
+mod proofs;
 mod raw;
 mod request_body;
 mod request_size;

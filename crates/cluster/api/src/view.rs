@@ -173,6 +173,11 @@ impl<'a> ClusterView<'a> {
             .filter(|forecast| forecast.possible.is_some())
     }
 
+    /// Returns what the leader knows of each part of a client's path to an address.
+    pub fn proofs(&self, ip: &str) -> &'a [v1::Proof] {
+        self.explanation(ip).map_or(&[], |it| &it.proofs)
+    }
+
     /// Returns the problems according to the leader, or to a node without a quorum.
     pub fn problems(&self) -> &'a [v1::Problem] {
         self.health().map_or(&[], |health| &health.problems)

@@ -591,6 +591,8 @@ impl EvaluationPass<'_> {
             return;
         }
 
+        self.sample_proofs();
+        let Some(view) = self.view() else { return };
         let conditions = self.alarm_conditions(&view);
         self.sample_grades();
 
@@ -630,6 +632,15 @@ impl EvaluationPass<'_> {
         }
 
         conditions
+    }
+
+    /// Tests the parts of the clients' path. The grades and the alarms follow from the result.
+    fn sample_proofs(&mut self) {
+        let Some(view) = self.view() else { return };
+        let proofs = view.leader_term.proofs.sampled(&view);
+        if let Some(leader_term) = &mut self.controller.leader_term {
+            leader_term.proofs = proofs;
+        }
     }
 
     /// Stores each candidate's grade, and since when it holds. `explain` shows that age.

@@ -10,6 +10,7 @@ pub(crate) mod leader_term;
 pub(crate) mod links;
 pub(crate) mod long_leases;
 pub(crate) mod partial_partition;
+pub(crate) mod proofs;
 pub(crate) mod routes;
 pub(crate) mod service;
 pub(crate) mod site_health;

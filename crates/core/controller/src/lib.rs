@@ -21,6 +21,7 @@ pub use duties::leadership::election_order;
 pub use evidence::contact::{Contact, Contacts};
 pub use evidence::grade::Grade;
 pub use evidence::links::LinkFault;
+pub use evidence::proofs::{Finding, Gap, Part, Proof};
 pub use evidence::verdicts::ProbeEvidence;
 pub use evidence::voters::{VoterCount, VoterFault};
 pub use feedback::certificates::RENEWAL_DUE;

@@ -1,12 +1,14 @@
 //! A node's report to the leader. It carries observations, never conclusions.
 
 mod faults;
+mod parts;
 mod paths;
 mod redis;
 pub(crate) mod redis_faults;
 mod routes;
 
 pub use faults::{FaultKind, NodeFaults};
+pub use parts::{ChainView, MediaReply, PARTS_INTERVAL, PartsView, REPORT_PARTS_MAX, WayView};
 pub use paths::{ObserverView, PathFault, PathQuality, PathView};
 pub use redis::{
     BarrierView, DeputyWord, EndpointView, REDIS_BUSY_MAX, REDIS_SILENCE_MAX, RedisAccess,
@@ -19,6 +21,7 @@ pub use routes::{FailedProbes, ProbeReply, REPORT_ROUTES_MAX, RouteView, RouteVi
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::{
     CertificateSerial, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId,
@@ -117,6 +120,8 @@ pub struct NodeReport {
     pub quorum_gap: Option<QuorumGap>,
     /// The site to which the node has moved the application without a quorum.
     pub application_site: Option<SiteName>,
+    /// `None` until the node has run these tests.
+    pub parts: Option<Arc<PartsView>>,
 }
 
 /// The result of a node's recent pings to a voter. A better result sorts first.
@@ -219,6 +224,8 @@ pub struct FloatingIpView {
     pub last_traffic: BTreeMap<u16, Duration>,
     /// This node's path to the clients of the address, if it is a candidate.
     pub path: PathView,
+    /// Further tests of that path.
+    pub way: WayView,
     /// Further results of this node's probes from outside.
     pub observer: ObserverView,
     /// Instances that media sent to this address reaches, if media forwarding is on and this node
@@ -423,6 +430,7 @@ impl NodeReport {
             faults: NodeFaults::new(),
             quorum_gap: None,
             application_site: None,
+            parts: None,
         }
     }
 }

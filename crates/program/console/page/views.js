@@ -55,6 +55,9 @@ function addressView(address, index) {
     h("dl", { class: "facts" }, item("Owner", address.owner), item("Served, as seen from outside", address.served), failover),
     address.spare && h("dl", { class: "facts" },
       h("div", {}, h("dt", {}, `Rehearsals: the spare ${address.spare}`), ...address.rehearsals.map((it) => h("dd", {}, fact(it))))),
+    address.proof_counts && h("details", { "data-key": `proofs-${address.name}` },
+      h("summary", {}, `The clients' path: ${address.proof_counts}`),
+      h("ul", {}, ...address.proofs.map((it) => h("li", {}, fact(it))))),
     // Without a quorum, the running outage is not recorded yet.
     address.availability && page.overview.has_quorum && h("p", { class: "note" }, `Availability: ${address.availability.text}`),
     buttons.length > 0 && h("div", { class: "buttons" }, buttons));

@@ -114,6 +114,9 @@ pub struct ReportRequest {
     /// The site to which the node has moved the application without a quorum.
     #[prost(string, optional, tag = "61")]
     pub application_site: ::core::option::Option<::prost::alloc::string::String>,
+    /// Not set until the node has run these tests.
+    #[prost(message, optional, tag = "62")]
+    pub parts: ::core::option::Option<ReportedParts>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedLink {
@@ -420,6 +423,49 @@ pub struct ReportedPaths {
     /// Result of the probes of each port at the candidates' private addresses.
     #[prost(message, repeated, tag = "11")]
     pub private_ports: ::prost::alloc::vec::Vec<ProbedPort>,
+    /// Whether the owner answers this standby in the address's own network.
+    #[prost(bool, optional, tag = "12")]
+    pub exchanges_frames: ::core::option::Option<bool>,
+    /// The nodes to which the host's replies take another route than those to clients.
+    #[prost(uint64, repeated, tag = "13")]
+    pub detours: ::prost::alloc::vec::Vec<u64>,
+    /// Whether many clients wait in handshakes that do not finish.
+    #[prost(bool, tag = "14")]
+    pub stalled_handshakes: bool,
+}
+/// A node's tests of the parts of a client's path that concern all floating IPs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportedParts {
+    /// The chain that a client gets for each name of a valid certificate.
+    #[prost(map = "string, message", tag = "1")]
+    pub chains: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ReportedChain,
+    >,
+    /// The reply at the media port of each instance at another site.
+    #[prost(map = "string, enumeration(ReportedMediaReply)", tag = "2")]
+    pub media: ::std::collections::HashMap<::prost::alloc::string::String, i32>,
+    /// The error of a command through the host's Redis endpoint; empty if it has passed.
+    #[prost(string, optional, tag = "3")]
+    pub redis_error: ::core::option::Option<::prost::alloc::string::String>,
+    /// Identifies the key of the digests.
+    #[prost(fixed64, tag = "4")]
+    pub key_id: u64,
+    /// The digest of the files below each directory.
+    #[prost(map = "string, fixed64", tag = "5")]
+    pub files: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+    /// The digest of each instance's cookie secret.
+    #[prost(map = "string, fixed64", tag = "6")]
+    pub cookies: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedChain {
+    /// Whether the host's list of authorities accepts the chain.
+    #[prost(bool, tag = "1")]
+    pub public: bool,
+    /// A digest of each issuer, from that of the server's certificate upwards.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub issuers: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbedPort {
@@ -1190,6 +1236,36 @@ impl StoreState {
             "STORE_STATE_EMBEDDED" => Some(Self::Embedded),
             "STORE_STATE_REACHABLE" => Some(Self::Reachable),
             "STORE_STATE_UNREACHABLE" => Some(Self::Unreachable),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ReportedMediaReply {
+    /// No reply came.
+    Unspecified = 0,
+    Closed = 1,
+    Answered = 2,
+}
+impl ReportedMediaReply {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REPORTED_MEDIA_REPLY_UNSPECIFIED",
+            Self::Closed => "REPORTED_MEDIA_REPLY_CLOSED",
+            Self::Answered => "REPORTED_MEDIA_REPLY_ANSWERED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REPORTED_MEDIA_REPLY_UNSPECIFIED" => Some(Self::Unspecified),
+            "REPORTED_MEDIA_REPLY_CLOSED" => Some(Self::Closed),
+            "REPORTED_MEDIA_REPLY_ANSWERED" => Some(Self::Answered),
             _ => None,
         }
     }

@@ -9,6 +9,7 @@ mod drill_wire;
 #[cfg(test)]
 mod fuzz;
 mod notifications;
+mod parts_wire;
 mod path_wire;
 mod provider_wire;
 mod public_addresses;

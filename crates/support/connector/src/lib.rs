@@ -45,4 +45,4 @@ pub use request::{Io, RequestError, fetch, send_request, start_tls};
 pub use shortage::LocalShortage;
 pub use stream::{Socket, Stream, ends_at_target_host, tcp_connection};
 pub use target::ConnectTarget;
-pub use trust::{TlsSetupError, accept_any_certificate, client_config, crypto_provider};
+pub use trust::{TlsSetupError, accept_any_certificate, client_config, crypto_provider, roots};

@@ -97,7 +97,8 @@ pub fn client_config(authorities: Option<&Path>) -> Result<ClientConfig, TlsSetu
         .with_no_client_auth())
 }
 
-fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
+/// Returns the authorities in a PEM file, or else those of this host.
+pub fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
     let mut roots = RootCertStore::empty();
     let Some(path) = authorities else {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

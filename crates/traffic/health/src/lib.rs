@@ -13,8 +13,8 @@ mod upstream;
 pub use announced::{AnnouncedPage, AnnouncementPoller};
 pub use external::{FailedProbe, IdentityPage, probe_identity, probe_port};
 pub use media::{
-    MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media,
-    stale_announcement_age,
+    MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media, ask_at_site,
+    cookie_digest, stale_announcement_age,
 };
 pub use path::{
     Padding, PathProbeError, probe_handshake, probe_handshake_from, probe_node, probe_padded,

@@ -4,6 +4,7 @@
 //! The request is `twinsite-media 1 NONCE`, padded with spaces to 128 bytes. The response is
 //! `twinsite-media 1 NONCE NAME`. It is never longer than the request, so that it cannot amplify a
 //! flood. `twinsite-stale 1 NONCE` works alike, and its response ends in a number of milliseconds.
+//! The response to `twinsite-cookies 1 KEY` ends in a digest of the cookie secret under that key.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -153,15 +154,7 @@ pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
     for _ in 0..TRIES {
         // Each attempt uses a new source port, because a router's state for the previous port may
         // point to a failed host.
-        let result = timeout(ATTEMPT_TIMEOUT, exchange(GREETING, to)).await;
-        answer = match result {
-            Ok(Ok(by)) if by == upstream.as_str() => MediaAnswer::Reached,
-            Ok(Ok(by)) => MediaAnswer::Misled { by },
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                MediaAnswer::Unattended
-            }
-            Ok(Err(_)) | Err(_) => MediaAnswer::Silent,
-        };
+        answer = ask_once(upstream, to).await;
         if answer == MediaAnswer::Reached {
             break;
         }
@@ -169,17 +162,51 @@ pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
     answer
 }
 
+/// Probes an instance at its site's own address, where no stale route can mislead a probe.
+pub async fn ask_at_site(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
+    // A program that answers no probes may use the port for a call, and its neighbour is then free.
+    let neighbour = SocketAddr::new(to.ip(), to.port().saturating_sub(1));
+    for port in [to, to, neighbour] {
+        let answer = ask_once(upstream, port).await;
+        if answer != MediaAnswer::Silent {
+            return answer;
+        }
+    }
+    MediaAnswer::Silent
+}
+
+async fn ask_once(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
+    let result = timeout(ATTEMPT_TIMEOUT, exchange(GREETING, fastrand::u64(..), to)).await;
+    match result {
+        Ok(Ok(by)) if by == upstream.as_str() => MediaAnswer::Reached,
+        Ok(Ok(by)) => MediaAnswer::Misled { by },
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            MediaAnswer::Unattended
+        }
+        Ok(Err(_)) | Err(_) => MediaAnswer::Silent,
+    }
+}
+
+/// Asks an instance for the digest of its cookie secret under a key. `None` if it does not respond.
+pub async fn cookie_digest(to: SocketAddr, key: u64) -> Option<u64> {
+    let answer = timeout(ATTEMPT_TIMEOUT, exchange("twinsite-cookies 1", key, to)).await;
+    answer.ok()?.ok()?.parse().ok()
+}
+
 /// Asks an instance how long ago it last handed out an address that no longer works. `None` if it
 /// does not respond.
 pub async fn stale_announcement_age(to: SocketAddr) -> Option<Duration> {
-    let answer = timeout(ATTEMPT_TIMEOUT, exchange("twinsite-stale 1", to))
-        .await
-        .ok()?
-        .ok()?;
+    let answer = timeout(
+        ATTEMPT_TIMEOUT,
+        exchange("twinsite-stale 1", fastrand::u64(..), to),
+    )
+    .await
+    .ok()?
+    .ok()?;
     answer.parse().ok().map(Duration::from_millis)
 }
 
-async fn exchange(greeting: &str, to: SocketAddr) -> io::Result<String> {
+async fn exchange(greeting: &str, nonce: u64, to: SocketAddr) -> io::Result<String> {
     let here: SocketAddr = match to {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -187,7 +214,7 @@ async fn exchange(greeting: &str, to: SocketAddr) -> io::Result<String> {
     let socket = UdpSocket::bind(here).await?;
     socket.connect(to).await?;
 
-    let request = format!("{greeting} {:016x}", fastrand::u64(..));
+    let request = format!("{greeting} {nonce:016x}");
     let question = format!("{request:<QUESTION_BYTES$}");
     socket.send(question.as_bytes()).await?;
     let mut buffer = [0; QUESTION_BYTES];

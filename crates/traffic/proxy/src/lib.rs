@@ -21,7 +21,7 @@ pub use accept::last_clients::{ClientAges, OwnNetworks};
 pub use accept::lease_check::LeaseCheck;
 pub use accept::listeners::configure_listener;
 pub use accept::tls::{
-    CertificateFinding, CertificateState, CertificatesState, check_certificates,
+    CertificateFinding, CertificateState, CertificatesState, PresentedChain, check_certificates,
 };
 pub use balance::live_rooms::{RoomTunnel, RoomTunnels};
 pub use balance::loss::Reachability;

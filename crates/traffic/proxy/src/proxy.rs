@@ -267,6 +267,12 @@ impl Proxy {
         self.inner.tls.certificates()
     }
 
+    /// Returns the chain that a client gets for each name of a valid certificate. Each item costs a
+    /// verification.
+    pub fn chains(&self) -> impl Iterator<Item = (String, crate::PresentedChain)> {
+        self.inner.tls.chains()
+    }
+
     /// Subscribes to the names of upstreams at which client requests fail.
     pub fn upstream_failures(&self) -> broadcast::Receiver<UpstreamName> {
         self.inner.failures.subscribe()

@@ -23,6 +23,7 @@ const INFINITE_LIFETIME: u32 = u32::MAX;
 /// Properties of an interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Interface {
+    pub(super) name: String,
     pub(super) index: u32,
     pub(super) hardware: Option<[u8; 6]>,
     pub(super) is_up: bool,
@@ -59,6 +60,7 @@ impl AddressHandle {
     pub(super) fn interface(&mut self) -> io::Result<Interface> {
         let link = read_link(&mut self.socket, Link::named(&self.interface))?;
         Ok(Interface {
+            name: self.interface.clone(),
             index: link.header.index,
             hardware: link.hardware,
             is_up: link.header.flags.contains(LinkFlags::Up),

@@ -63,6 +63,7 @@ mod tests {
     use super::*;
 
     const UP: Interface = Interface {
+        name: String::new(),
         index: 2,
         hardware: None,
         is_up: true,

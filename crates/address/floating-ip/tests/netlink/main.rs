@@ -19,6 +19,7 @@ mod media;
 mod outside;
 mod removal;
 mod repair;
+mod segment;
 mod takeover;
 
 use holder::HolderProcess;

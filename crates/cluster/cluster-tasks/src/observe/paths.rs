@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use targets::{Targets, is_comparable};
 use tokio::sync::watch;
+use twinsite_controller::report::WayView;
 use twinsite_controller::{FaultKind, ObserverView, PathFault, PathQuality, PathView};
 use twinsite_floating_ip::ClientPath;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
@@ -48,6 +49,10 @@ pub trait HostNetwork: Send + 'static {
     fn is_beyond_router(&self, address: IpAddr) -> Option<bool>;
     /// Returns the carrier, route and gateway of each address, in order.
     fn client_paths(&mut self, ips: &[&FloatingIpSpec]) -> Vec<ClientPath>;
+    /// Tests the link and the way back for addresses that this node may own. It is called once a
+    /// second.
+    fn ways(&mut self, state: &State, ips: &[&FloatingIpSpec])
+    -> BTreeMap<FloatingIpName, WayView>;
     /// Records which ports of these floating IPs have traffic.
     fn measure_traffic(&mut self, ips: &[&FloatingIpSpec]);
 }
@@ -64,6 +69,8 @@ pub struct HostSurvey {
 pub struct PathObservations {
     /// For each address that this node may own, its own path to clients.
     pub own: BTreeMap<FloatingIpName, PathView>,
+    /// Further tests of those paths.
+    pub ways: BTreeMap<FloatingIpName, WayView>,
     /// For each address, this node's view from outside.
     pub observed: BTreeMap<FloatingIpName, ObserverView>,
     /// Whether the host carries so much traffic or work that probes may be lost or late.
@@ -91,6 +98,7 @@ pub struct PathMonitor<M: NodeRuntime, P: PeerRpc, N> {
     probes: PathProbes,
     is_busy: bool,
     own: BTreeMap<FloatingIpName, OwnPath>,
+    ways: BTreeMap<FloatingIpName, WayView>,
     observers: BTreeMap<FloatingIpName, Observer>,
     entrance_links: EntranceLinks,
     surveyed_at: Option<BootTime>,
@@ -114,6 +122,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             sender,
             is_busy: false,
             own: BTreeMap::new(),
+            ways: BTreeMap::new(),
             observers: BTreeMap::new(),
             entrance_links: EntranceLinks::default(),
             surveyed_at: None,
@@ -160,10 +169,12 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         {
             self.surveyed_at = Some(now);
             self.survey(&state, spec);
+            self.ways = self.network.ways(&state, &self.own_addresses(spec));
         }
 
         let observations = PathObservations {
             own: self.own_paths(spec, now),
+            ways: self.ways.clone(),
             observed: self.observed(),
             is_busy: self.is_busy,
         };
@@ -197,6 +208,15 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             .filter(|ip| self.has_network_path(&ip.name));
         let owned: Vec<_> = owned.collect();
         self.network.measure_traffic(&owned);
+    }
+
+    /// Returns the addresses that this node may own, and whose way can be measured.
+    fn own_addresses<'s>(&self, spec: &'s ClusterSpec) -> Vec<&'s FloatingIpSpec> {
+        let is_measured = |ip: &&FloatingIpSpec| {
+            self.has_network_path(&ip.name) && spec.is_candidate(ip, self.context.me)
+        };
+        let ips = spec.floating_ips.with_spares().iter();
+        ips.filter(is_measured).collect()
     }
 
     /// Whether the way to an address can be measured. [`Self::survey`] creates no observer for one
@@ -335,15 +355,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
         spec: &ClusterSpec,
         now: BootTime,
     ) -> BTreeMap<FloatingIpName, PathView> {
-        let is_measured = |ip: &&FloatingIpSpec| {
-            self.has_network_path(&ip.name) && spec.is_candidate(ip, self.context.me)
-        };
-        let ips: Vec<_> = spec
-            .floating_ips
-            .with_spares()
-            .iter()
-            .filter(is_measured)
-            .collect();
+        let ips = self.own_addresses(spec);
         let mut former_paths = std::mem::take(&mut self.own);
         let mut views = BTreeMap::new();
         let mut target_fault = None;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_controller::report::CertificateFault;
-use twinsite_controller::report::REPORT_ROOMS_MAX;
+use twinsite_controller::report::{PartsView, REPORT_ROOMS_MAX};
 use twinsite_controller::{
     AnnouncedView, CertificateView, FloatingIpView, LoadView, MediaView, NodeReport, PathQuality,
     ProviderView, RedisView, StoreView, UpstreamView,
@@ -60,6 +60,8 @@ pub struct HostFacts {
     /// Observations of the Redis session store, if the cluster manages one.
     pub redis: RedisView,
     pub certificate: Option<CertificateView>,
+    /// The tests of the other parts of a client's path.
+    pub parts: Option<Arc<PartsView>>,
 }
 
 #[derive(Debug, Default)]
@@ -187,6 +189,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             routes: Box::new(context.faults.routes()),
             redis: facts.redis,
             certificate: facts.certificate,
+            parts: facts.parts,
             rooms_in_use,
             ..NodeReport::empty(context.me, context.incarnation, seq)
         };
@@ -284,6 +287,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
                     .map(|result| result.view(&spec.cluster)),
                 unable: obstacles.get(&ip.name).cloned(),
                 path: paths.own.get(&ip.name).cloned().unwrap_or_default(),
+                way: paths.ways.get(&ip.name).cloned().unwrap_or_default(),
                 observer: paths.observed.get(&ip.name).cloned().unwrap_or_default(),
                 ..FloatingIpView::default()
             };

@@ -111,7 +111,9 @@ pub(crate) fn flaws(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<F
                 .filter(|flaw| !flaw.evidence.is_disabled()),
         );
     }
-    found.sort_by_key(|flaw| flaw.grade);
+    // A test of a part may only repeat what the faster evidence says better.
+    let is_tested = |flaw: &Flaw| matches!(flaw.evidence, Evidence::Takeover | Evidence::Warning);
+    found.sort_by_key(|flaw| (flaw.grade, is_tested(flaw)));
     found
 }
 
@@ -166,6 +168,9 @@ fn own_flaws(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Vec<F
             why,
         ));
     }
+
+    let tested = view.leader_term.proofs.failures(view, ip, report.node);
+    found.extend(tested.map(|(_, flaw)| flaw.clone()));
     found
 }
 

@@ -11,6 +11,7 @@ pub(crate) use placement::{DifferenceTimer, DifferenceTimers, FailedTask, Servic
 pub(crate) use proposals::{PendingProposal, Subject};
 pub(crate) use reports::ReportChange;
 
+use super::proofs::ProofLog;
 use super::routes::RouteStates;
 use super::verdicts::HealthVotes;
 use crate::duties::outages::RunningOutages;
@@ -47,6 +48,7 @@ pub(crate) struct LeaderTerm {
     pub(crate) reports: ReportLog,
     pub(crate) health_votes: HealthVotes,
     pub(crate) routes: RouteStates,
+    pub(crate) proofs: ProofLog,
     pub(crate) proposals: ProposalTracker,
     pub(crate) timeline: StateTimeline,
     pub(crate) placement: PlacementMemory,
@@ -69,6 +71,7 @@ impl LeaderTerm {
             reports: ReportLog::default(),
             health_votes: HealthVotes::default(),
             routes: RouteStates::default(),
+            proofs: ProofLog::default(),
             proposals: ProposalTracker::default(),
             timeline: StateTimeline::new(now),
             placement: PlacementMemory::default(),

@@ -4,6 +4,7 @@
 use super::notice::{Alarm, Drift, Obstacle};
 use crate::evidence::grade::{self, Evidence, Impact, Outside};
 use crate::evidence::links::{self, LinkFault};
+use crate::evidence::proofs::Part;
 use crate::evidence::routes;
 use crate::evidence::view::View;
 use crate::evidence::voters::{VoterCount, VoterFault};
@@ -183,6 +184,7 @@ fn add_address_conditions(
             .filter_map(|node| node_unable(view, ip, node.id)),
     );
 
+    alarms.extend(failed_parts(view, ip));
     alarms.extend(failed_moves(view, ip));
     alarms.extend(failed_rehearsals(view, ip));
 
@@ -223,6 +225,29 @@ fn add_address_conditions(
             });
         }
     }
+}
+
+/// Returns an alarm for each failed part of the clients' path that no other alarm names.
+fn failed_parts(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Alarm> {
+    let has_own_alarm = |part: &Part| match part {
+        Part::Move => true,
+        Part::Redis => !redis::alarms(view).is_empty(),
+        _ => false,
+    };
+
+    let mut alarms = Vec::new();
+    let candidates = view.spec.candidates(ip).map(|node| node.id);
+    for node in candidates.filter(|node| view.contact(*node).is_heard()) {
+        let failures = view.leader_term.proofs.failures(view, ip, node);
+        let unnamed = failures
+            .filter(|(part, flaw)| flaw.evidence == Evidence::Warning && !has_own_alarm(part));
+        alarms.extend(unnamed.map(|(_, flaw)| Alarm::NodeDegraded {
+            node,
+            kind: FaultKind::Part,
+            why: flaw.why.clone(),
+        }));
+    }
+    alarms
 }
 
 /// Returns an alarm for each standby whose last move has failed. Other alarms describe the owner.

@@ -7,6 +7,7 @@ use super::prediction;
 use crate::evidence::grade::{self, Impact};
 use crate::evidence::leader_term::Subject;
 use crate::evidence::links::round_trip_limit;
+use crate::evidence::proofs;
 use crate::evidence::site_health;
 use crate::evidence::view::View;
 use crate::evidence::voters::{VoterCount, VoterFault};
@@ -55,6 +56,11 @@ pub(crate) fn explain(
             Forecast::Unknown
         },
         candidates: candidates(view, ip),
+        proofs: if leads {
+            proofs::all(view, ip)
+        } else {
+            Vec::new()
+        },
         tolerated_failures: knows_voters.then(tolerated),
     })
 }
@@ -257,9 +263,11 @@ pub(crate) fn failover_target(
             why.push(unfit);
             continue;
         }
-        if let Some(fault) = grade::drawback(view, ip, node.id).or_else(broken) {
+        let fault = grade::drawback(view, ip, node.id).or_else(broken);
+        let fault = fault.map(|fault| fault.why);
+        if let Some(fault) = fault.or_else(|| results::known_failure(view, ip, node.id)) {
             nodes_by_fault
-                .entry(fault.why)
+                .entry(fault)
                 .or_default()
                 .push(node.name.as_str());
             continue;

@@ -2,6 +2,7 @@
 
 use super::prediction::Prediction;
 use crate::evidence::grade::Grade;
+use crate::evidence::proofs::Proof;
 use crate::moves::rule_result::RuleResult;
 use crate::moves::wait_reason::WaitReason;
 use std::time::Duration;
@@ -28,6 +29,8 @@ pub struct Explanation {
     pub failover: Forecast,
     /// Every node that may own, and whether it could own the address.
     pub candidates: Vec<CandidateExplanation>,
+    /// What is known of each part of a client's path, at each candidate. Empty on a follower.
+    pub proofs: Vec<Proof>,
     /// Number of further voter failures that the quorum survives. `None` on a follower, and while a
     /// voter is awaited.
     pub tolerated_failures: Option<u32>,

@@ -55,7 +55,8 @@ pub(crate) fn current(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Difference> {
     let is_held = is_held(view, ip, owner);
     let may_move = |flaw: &Flaw| {
         let needs_no_report = matches!(flaw.evidence, Evidence::Site | Evidence::Loss);
-        flaw.grade.is_impaired_or_dead() && (needs_no_report || is_held)
+        let is_warning = flaw.evidence == Evidence::Warning;
+        flaw.grade.is_impaired_or_dead() && !is_warning && (needs_no_report || is_held)
     };
 
     let routes_down = |node| routes::at(view, &ip.name, node).map_or(0, |it| it.down_count);
@@ -90,6 +91,7 @@ fn weighs_against(candidate: Evidence, owner: Evidence, serves_more_routes: bool
         // A fault of the owner's host outweighs the candidate's dead routes. Between faults of
         // upstreams, the number of dead routes decides.
         Evidence::Route => matches!(owner, Evidence::Route | Evidence::Site) && !serves_more_routes,
+        Evidence::Warning => false,
         _ => true,
     }
 }

@@ -24,6 +24,15 @@ pub(super) fn passed(
         return None;
     }
 
+    if let Some(missed) = missed_node(view, ip, operation) {
+        let why = format!(
+            "no move to it could be tested, because the provider did not move {} away to {}",
+            ip.name,
+            view.name(missed)
+        );
+        return record(ip, operation.target, None, Some(why));
+    }
+
     // After a failed move, the route may never have left this target.
     let has_changed_route = operation.from.as_ref().is_some_and(|from| {
         from.node != operation.target && view.state.move_failure(&ip.name, from.node).is_none()
@@ -41,6 +50,27 @@ pub(super) fn passed(
     record(ip, operation.target, took, None)
 }
 
+/// Returns the node that a spare's route has failed to reach, if that route has thus stayed at the
+/// target of this move all along.
+fn missed_node(view: &View<'_>, ip: &FloatingIpSpec, operation: &Operation) -> Option<NodeId> {
+    let missed = operation.from.as_ref().filter(|_| ip.is_spare())?;
+    let has_no_route = |made: &&Operation| {
+        missed_arrival(made).is_some() && view.state.move_failure(&ip.name, made.target).is_some()
+    };
+
+    let mut routed = missed;
+    while let Some(made) = view.state.move_to(&ip.name, routed).filter(has_no_route) {
+        routed = made.from.as_ref()?;
+    }
+    (routed.node == operation.target && missed.node != operation.target).then_some(missed.node)
+}
+
+/// Returns the detail of the wait for the provider's route, if that wait has timed out.
+fn missed_arrival(operation: &Operation) -> Option<&str> {
+    let step = operation.step(Step::Observe)?;
+    matches!(step.finished, Some((_, StepResult::TimedOut))).then_some(&step.detail)
+}
+
 /// Returns the record of a move whose verification has timed out with this `detail`. A move
 /// without an observer gets no record. Neither does a rehearsal while the real address fails too.
 pub(super) fn failed(
@@ -55,11 +85,8 @@ pub(super) fn failed(
     }
 
     let outside = Outside::of(view, ip);
-    let missed_arrival = operation
-        .step(Step::Observe)
-        .filter(|step| matches!(step.finished, Some((_, StepResult::TimedOut))));
-    let why = match missed_arrival {
-        Some(step) => step.detail.clone(),
+    let why = match missed_arrival(operation) {
+        Some(detail) => detail.to_owned(),
         None if outside.has_observers() => outside.outage().unwrap_or_else(|| detail.to_owned()),
         None => return None,
     };
@@ -68,9 +95,13 @@ pub(super) fn failed(
 
 /// Returns the record that corrects a failure, if the clients have reached the owner since.
 pub(crate) fn late_arrival(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Command> {
-    let owner = view.owner(&ip.name)?.node;
+    let ownership = view.owner(&ip.name)?;
+    let owner = ownership.node;
     view.state.move_failure(&ip.name, owner)?;
-    if view.operation(&ip.name).is_some() {
+
+    let made = view.state.move_to(&ip.name, ownership);
+    let has_never_left = made.is_some_and(|made| missed_node(view, ip, made).is_some());
+    if view.operation(&ip.name).is_some() || has_never_left {
         return None;
     }
 

@@ -53,10 +53,12 @@ pub enum FaultKind {
     Timing,
     /// The host's endpoint cannot use an external Redis. The leader finds this fault.
     RedisEndpoint,
+    /// A part of a client's path fails its test. The leader finds this fault.
+    Part,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -77,6 +79,7 @@ impl FaultKind {
         Self::Listener,
         Self::Timing,
         Self::RedisEndpoint,
+        Self::Part,
     ];
 
     /// Returns the name in messages between nodes, and in logs.

@@ -1,5 +1,6 @@
 //! Tests of the results of `explain`.
 
+mod proofs;
 mod voters;
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS};

@@ -237,7 +237,7 @@ impl ClusterSpec {
     }
 
     /// Returns the host names of all routes for which the nodes need a certificate.
-    pub(super) fn https_hosts(&self) -> impl Iterator<Item = &String> {
+    pub fn https_hosts(&self) -> impl Iterator<Item = &String> {
         let routes = self
             .routes
             .iter()

@@ -230,13 +230,17 @@ impl MediaPlan {
 }
 
 impl ClusterSpec {
-    /// Returns the instances of `media.server`: the upstreams of the routes with rooms, or all HTTP
-    /// upstreams if no such route names any. Empty without that key.
+    /// Returns the instances of `media.server`. Empty without that key.
     pub fn instances(&self) -> Vec<&UpstreamSpec> {
         if self.media.server.is_none() || !self.media.enabled {
             return Vec::new();
         }
+        self.room_servers()
+    }
 
+    /// Returns the upstreams of the routes with rooms, or all HTTP upstreams if no such route names
+    /// any.
+    pub fn room_servers(&self) -> Vec<&UpstreamSpec> {
         let with_rooms = self.routes.iter().filter(|route| route.has_rooms());
         let named: BTreeSet<_> = with_rooms.flat_map(|route| &route.upstreams).collect();
         self.http_upstreams()

@@ -36,6 +36,10 @@ pub(crate) struct AddressSummary {
     pub rehearsals: Vec<Fact>,
     /// The address of its spare, and where that is.
     pub spare: Option<String>,
+    /// The numbers of proved, failed and untested parts of a client's path; `None` without a leader.
+    pub proof_counts: Option<String>,
+    /// Each of those parts, at each candidate.
+    pub proofs: Vec<Fact>,
 }
 
 pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSummary> {
@@ -63,6 +67,8 @@ pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSumma
             .flat_map(|spare| &spare.rehearsals)
             .map(|it| rehearsal(it, now_ms))
             .collect(),
+        proof_counts: proof_counts(view.proofs(&ip.name)),
+        proofs: view.proofs(&ip.name).iter().map(proof).collect(),
         has_able_standby: view.has_able_standby(ip),
         availability: ip.availability.as_ref().map(availability),
         moving: ip
@@ -71,6 +77,24 @@ pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSumma
             .map(|operation| operation.target_name.clone()),
     };
     view.state.floating_ips.iter().map(summary).collect()
+}
+
+fn proof_counts(proofs: &[v1::Proof]) -> Option<String> {
+    let proved = proofs.iter().filter(|it| it.is_proved()).count();
+    let failed = proofs.iter().filter(|it| it.has_failed()).count();
+    let untested = proofs.len() - proved - failed;
+    (!proofs.is_empty()).then(|| format!("{proved} proved, {failed} failed, {untested} untested"))
+}
+
+fn proof(proof: &v1::Proof) -> Fact {
+    let severity = if proof.is_proved() {
+        Severity::Good
+    } else if proof.has_failed() {
+        Severity::Warning
+    } else {
+        Severity::Unknown
+    };
+    severity.of(format!("{}: {}", proof.finding, proof.text()))
 }
 
 fn rehearsal(rehearsal: &v1::Rehearsal, now_ms: u64) -> Fact {

@@ -8,6 +8,7 @@ use super::pb;
 use super::wire::{LIST_MAX, MalformedMessage, bounded};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use twinsite_controller::report::WayView;
 use twinsite_controller::{
     FaultKind, FloatingIpView, NodeFaults, ObserverView, PathFault, PathQuality, PathView,
 };
@@ -66,6 +67,9 @@ pub(super) fn paths_to_pb(view: &FloatingIpView) -> pb::ReportedPaths {
     pb::ReportedPaths {
         own: own.to_owned(),
         why: why.to_owned(),
+        exchanges_frames: view.way.exchanges_frames,
+        detours: view.way.detours.iter().map(|node| node.0).collect(),
+        stalled_handshakes: view.way.has_stalled_handshakes,
         beyond_router: *beyond_router,
         has_reached: *has_reached,
         quality: quality.as_str().to_owned(),
@@ -99,6 +103,7 @@ pub(super) fn with_paths(
         message.candidates.len(),
         message.ports.len(),
         message.private_ports.len(),
+        message.detours.len(),
     ];
     if lengths.iter().any(|length| *length > LIST_MAX) {
         return Err(MalformedMessage("a list is too long"));
@@ -160,6 +165,11 @@ pub(super) fn with_paths(
     let last_routed_clients = clients(&message.last_routed_clients)?;
     let last_traffic = clients(&message.last_traffic)?;
     Ok(FloatingIpView {
+        way: WayView {
+            exchanges_frames: message.exchanges_frames,
+            detours: message.detours.iter().copied().map(NodeId).collect(),
+            has_stalled_handshakes: message.stalled_handshakes,
+        },
         last_routed_clients,
         last_traffic,
         path,

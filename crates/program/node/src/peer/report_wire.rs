@@ -4,6 +4,7 @@
 //! Some fields have other names on the wire: `errand` for a provider call, and `life` for the
 //! incarnation of a Redis server.
 
+use super::parts_wire::{parts, parts_to_pb};
 use super::path_wire::{
     clients, clients_to_pb, faults, faults_to_pb, paths_to_pb, port_number, with_paths,
 };
@@ -15,6 +16,7 @@ use super::wire::{
     LIST_MAX, MalformedMessage, bounded, ip_name, nanos, required_token, room, token, token_to_pb,
     upstream_name,
 };
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_cluster_tasks::ReportAck;
 use twinsite_controller::report::CertificateFault;
@@ -96,6 +98,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
             .collect(),
         site_reachable: report.site_reachable,
         application_site: report.application_site.map(String::from),
+        parts: report.parts.as_deref().map(parts_to_pb),
         rooms_in_use: report
             .rooms_in_use
             .iter()
@@ -508,6 +511,7 @@ pub(super) fn report(message: pb::ReportRequest) -> Result<NodeReport, Malformed
         node: NodeId(message.node),
         incarnation: Incarnation(message.incarnation),
         seq: message.sequence,
+        parts: message.parts.map(parts).transpose()?.map(Arc::new),
         round_trips: round_trips(&message.round_trips),
         links: links(&message.links),
         routes: Box::new(routes(&message.routes)?),

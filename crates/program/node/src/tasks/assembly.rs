@@ -412,6 +412,10 @@ impl Assembly {
             "the report of other histories",
             founding::report_conflicts(Arc::clone(shared)),
         );
+        tasks.vital(
+            "the tests of the clients' path",
+            super::monitor::parts::run(Arc::clone(shared), config.clone()),
+        );
         notifications::start(&config.notify, shared, tasks);
         acme::start(shared, tasks);
     }

@@ -6,6 +6,7 @@ mod metric_help;
 pub(crate) mod metrics;
 pub(crate) mod notifications;
 pub(crate) mod observe;
+pub(crate) mod parts;
 pub(crate) mod peer_diagnosis;
 pub(crate) mod readiness;
 pub(crate) mod tls_probe;

@@ -239,6 +239,8 @@ async fn run_node(
         provider_clients,
         traffic_history: TrafficHistory::default(),
         readiness: Readiness::default(),
+        parts: parking_lot::Mutex::default(),
+        file_digests: super::monitor::parts::FileDigests::default(),
         redis: HostRedisStatus::default(),
         alarm_tracker: super::SharedAlarmTracker::default(),
         credentials,

@@ -4,6 +4,7 @@ use super::address::guardian_handle::GuardianHandle;
 use super::address::provider_clients::ProviderClients;
 use super::address::relay::HostRelay;
 use super::monitor::notifications::SharedAlarmTracker;
+use super::monitor::parts::FileDigests;
 use super::monitor::readiness::Readiness;
 use super::monitor::traffic_history::TrafficHistory;
 use super::traffic::redis::HostRedisStatus;
@@ -14,6 +15,7 @@ use std::sync::atomic::AtomicU64;
 use twinsite_acme::KeyStore;
 use twinsite_cluster_tasks::{Connections, ExternalProber, NodeContext};
 use twinsite_consensus::TokioRuntime;
+use twinsite_controller::report::PartsView;
 use twinsite_health::UpstreamProbes;
 use twinsite_model::NodeName;
 use twinsite_node_config::live_credentials::LiveCredentials;
@@ -52,6 +54,9 @@ pub(super) struct NodeShared {
     pub provider_clients: ProviderClients,
     pub traffic_history: TrafficHistory,
     pub readiness: Readiness,
+    /// The last tests of the parts of a client's path.
+    pub parts: parking_lot::Mutex<Option<Arc<PartsView>>>,
+    pub file_digests: FileDigests,
     /// Status of this host's Redis server and endpoint.
     pub redis: HostRedisStatus,
     /// The last notifications about alarms.

@@ -36,6 +36,8 @@ pub enum Part {
     Deploy,
     /// Hosts at public addresses of several hosters, with encrypted traffic and failover by DNS
     Hosters,
+    /// Faults of single parts of a client's path, which `status` must find
+    Proofs,
     /// The drills of the most common failures, in a lab and on loopback addresses
     CoreDrills,
     /// The core drills with the default timing profile, `wan`
@@ -111,7 +113,7 @@ const fn once(part: Part, modules: &'static [&'static str], minutes: u64) -> Tes
 
 const ROUNDS: &str = "TWINSITE_ROUNDS";
 
-const TEST_GROUPS: [TestGroup; 25] = [
+const TEST_GROUPS: [TestGroup; 26] = [
     once(Part::Address, &["address"], 3),
     once(Part::Address, &["address::kept"], 11),
     once(Part::Address, &["address::kept::cost"], 2),
@@ -136,6 +138,7 @@ const TEST_GROUPS: [TestGroup; 25] = [
     },
     once(Part::Founding, &["founding::situations"], 11),
     once(Part::Founding, &["founding::services"], 2),
+    once(Part::Proofs, &["founding::proofs"], 7),
     once(Part::Meetings, &["founding::calls"], 8),
     once(Part::Meetings, &["founding::calls::entrances"], 5),
     TestGroup {
@@ -456,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_takes_20_minutes_at_most_and_all_242() {
+    fn a_part_takes_20_minutes_at_most_and_all_250() {
         for part in Part::value_variants() {
             assert!(
                 expected(*part) <= Duration::from_mins(20),
@@ -466,7 +469,7 @@ mod tests {
             );
         }
         let total: Duration = Part::value_variants().iter().copied().map(expected).sum();
-        assert!(total <= Duration::from_mins(242), "{total:?}");
+        assert!(total <= Duration::from_mins(250), "{total:?}");
     }
 
     #[test]

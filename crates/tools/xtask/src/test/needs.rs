@@ -95,6 +95,7 @@ const OF_END_TO_END: &[(&str, &[Need])] = &[
     ("founding::names", &[BIND]),
     ("founding::operate", &[JQ]),
     ("founding::former_owner", &[QEMU, GuestKit]),
+    ("founding::proofs", &[REDIS, NodeJs]),
     ("founding::services", &[PYTHON]),
     (
         "founding::services::patroni",

@@ -2,6 +2,7 @@
 //! accepts.
 
 mod certificates;
+mod chains;
 mod challenges;
 mod preflight;
 mod sources;
@@ -9,6 +10,7 @@ mod status;
 mod tickets;
 mod watcher;
 
+pub use chains::PresentedChain;
 pub(crate) use challenges::{ACME_TLS, Challenges};
 pub use preflight::{CertificateFinding, check_certificates};
 pub(crate) use sources::CertificateSources;
@@ -18,6 +20,7 @@ use crate::route::table::RoutingTable;
 use certificates::Resolver;
 use rustls::ServerConfig;
 use rustls::server::NoServerSessionStorage;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -90,5 +93,18 @@ impl Tls {
 
     pub(crate) fn certificates(&self) -> Arc<CertificatesState> {
         self.watcher.state()
+    }
+
+    /// Returns the chain that a client gets for each name of a valid certificate, in the order of
+    /// the names.
+    pub(crate) fn chains(&self) -> impl Iterator<Item = (String, PresentedChain)> {
+        let state = self.certificates();
+        let all = state.certificates.iter().chain(&state.automatic);
+        let names: BTreeSet<_> = all.flat_map(|it| it.hosts.clone()).collect();
+
+        names.into_iter().filter_map(|name| {
+            let presented = self.resolver.certificate(Some(&name))?;
+            Some((name, PresentedChain::of(&presented.cert)?))
+        })
     }
 }

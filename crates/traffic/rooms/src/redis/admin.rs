@@ -22,6 +22,9 @@ const HAND_OVER_TIMEOUT: u64 = 2_000;
 /// Pause before a command is repeated that the server rejected during a script.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
+/// A command that passes every check of a write, and has no effect.
+const EMPTY_WRITE: [&str; 4] = ["SETRANGE", "twinsite:probe", "0", ""];
+
 /// A server's status, as reported by `INFO`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RedisServerInfo {
@@ -302,13 +305,8 @@ impl RedisAdmin {
             return Ok(seen); // A hand-over blocks writes.
         }
 
-        // An empty range passes every check of a write, and has no effect. A replica rejects all
-        // writes, but it also rejects `PING` while its disk fails.
-        let words: &[&str] = if seen.leads {
-            &["SETRANGE", "twinsite:probe", "0", ""]
-        } else {
-            &["PING"]
-        };
+        // A replica rejects all writes, but it also rejects `PING` while its disk fails.
+        let words: &[&str] = if seen.leads { &EMPTY_WRITE } else { &["PING"] };
         match self.rejection(words).await?.as_deref() {
             Some("MISCONF") => seen.disk_fails = true,
             Some("OOM") => seen.out_of_memory = true,
@@ -318,6 +316,22 @@ impl RedisAdmin {
         }
 
         Ok(seen)
+    }
+
+    /// Sends a command without an effect, and returns why it has failed. A server whose ACL forbids
+    /// just this key works.
+    pub async fn test_command(&self, is_write: bool) -> Result<(), String> {
+        let words: &[&str] = if is_write {
+            &EMPTY_WRITE
+        } else {
+            &["EXISTS", "twinsite:probe"]
+        };
+
+        match self.rejection(words).await {
+            Ok(Some(code)) if code != "NOPERM" => Err(format!("the reply is `{code}`")),
+            Ok(_) => Ok(()),
+            Err(why) => Err(why.to_string()),
+        }
     }
 
     /// Like [`Self::test_write`], and also repairs the append-only file after a disk fault.

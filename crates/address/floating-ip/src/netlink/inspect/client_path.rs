@@ -93,6 +93,20 @@ impl NetworkReading {
         })
     }
 
+    /// Whether replies from `address` to a peer leave this host as those to a distant client do.
+    pub fn takes_client_route(&mut self, address: IpAddr, peer: IpAddr) -> io::Result<bool> {
+        let socket = opened(&mut self.socket)?;
+        let mut hops = |destination| {
+            // The kernel rejects an IPv4 lookup from an address that this host does not have.
+            let route = match kernel_route(socket, Some(address), destination)? {
+                Some(route) => Some(route),
+                None => kernel_route(socket, None, destination)?,
+            };
+            io::Result::Ok(route.map(|route| route.hops))
+        };
+        Ok(hops(peer)? == hops(distant_client(address))?)
+    }
+
     /// Returns the first fault on the way to clients. It checks the interface's carrier, the route,
     /// the reverse path filter, and then the next hops.
     fn check_path(&mut self, address: IpAddr, interface: Option<&str>) -> io::Result<ClientPath> {
@@ -146,11 +160,7 @@ impl NetworkReading {
     }
 
     fn route(&mut self, source: IpAddr) -> io::Result<Option<RouteEntry>> {
-        let client = if source.is_ipv4() {
-            CLIENT_V4
-        } else {
-            CLIENT_V6
-        };
+        let client = distant_client(source);
         let socket = opened(&mut self.socket)?;
         let route = kernel_route(socket, Some(source), client)?;
         if route.is_some() || source.is_ipv6() {
@@ -240,6 +250,14 @@ impl NetworkReading {
         let link = read_link(opened(&mut self.socket)?, query)?;
         self.links.push(link.clone());
         Ok(link)
+    }
+}
+
+const fn distant_client(address: IpAddr) -> IpAddr {
+    if address.is_ipv4() {
+        CLIENT_V4
+    } else {
+        CLIENT_V6
     }
 }
 

@@ -111,6 +111,17 @@ pub(crate) fn handshake_ages(address: SocketAddr) -> io::Result<Vec<Duration>> {
     )
 }
 
+/// Lists the local end and the client of each handshake at these local addresses whose SYN-ACK had
+/// to be repeated. It blocks too.
+pub fn stalled_handshakes(addresses: &BTreeSet<IpAddr>) -> io::Result<Vec<(SocketAddr, IpAddr)>> {
+    list(addresses, StateFlags::SYN_RECV, |response| {
+        let socket = &response.header.socket_id;
+        let local = (socket.source_address, socket.source_port).into();
+        let is_repeated = matches!(response.header.timer, Some(Timer::Retransmit(_, 1..)));
+        is_repeated.then_some((local, socket.destination_address))
+    })
+}
+
 fn list<T>(
     addresses: &BTreeSet<IpAddr>,
     states: StateFlags,

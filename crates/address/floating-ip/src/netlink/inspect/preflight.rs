@@ -49,6 +49,12 @@ pub fn obstacle(ip: IpAddr, interface: &InterfaceName) -> Option<String> {
     check().unwrap_or_else(|error| Some(lookup_failure_message(interface.as_str(), &error)))
 }
 
+/// Whether this host's network configuration has assigned the address.
+pub fn is_assigned_by_host(ip: IpAddr, interface: &InterfaceName) -> bool {
+    let foreign = AddressHandle::open(ip, interface.as_str()).and_then(|mut it| it.foreign());
+    foreign.is_ok_and(|remedy| remedy.is_some())
+}
+
 pub(crate) fn down_message(interface: &str) -> String {
     format!("the interface `{interface}` is down: `ip link set {interface} up`")
 }

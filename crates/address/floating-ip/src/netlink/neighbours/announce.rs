@@ -6,6 +6,7 @@
 //! is blocked. For IPv4 that happens at the interface, since Linux 5.16; IPv6 frames pass through
 //! the kernel.
 
+use super::arp_replies::{ArpResponder, ignores_other_networks};
 use super::arp_socket::ArpSubscription;
 use super::conflict::ConflictDetector;
 use super::tickle::{StaleConnections, TickleSender};
@@ -167,6 +168,8 @@ pub(crate) enum SendPermission {
 pub(crate) struct AddressAnnouncer {
     address: IpAddr,
     link: LinkWatch,
+    /// The name of the interface.
+    interface: String,
     index: u32,
     /// `None` on a link without Ethernet, which needs no announcements.
     hardware: Option<[u8; 6]>,
@@ -180,6 +183,7 @@ impl AddressAnnouncer {
         Self {
             address,
             link,
+            interface: interface.name.clone(),
             index,
             hardware,
         }
@@ -211,6 +215,7 @@ impl AddressAnnouncer {
         let mut detector = self
             .hardware
             .and_then(|hardware| self.open_detector(hardware));
+        let mut responder = None;
 
         loop {
             // This comes first, because a successor's claim withdraws the permission.
@@ -236,6 +241,7 @@ impl AddressAnnouncer {
                     self.index = index;
                     self.hardware = hardware;
                     detector = hardware.and_then(|hardware| self.open_detector(hardware));
+                    responder = None;
                 }
             }
 
@@ -253,6 +259,16 @@ impl AddressAnnouncer {
                 {
                     tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
                 }
+            }
+
+            // The setting is read with each scheduled announcement, because it may change.
+            if is_scheduled {
+                responder = self.arp_responder(responder);
+            }
+            if let Some(responder) = &mut responder
+                && let Err(error) = responder.answer(&may_send)
+            {
+                tracing::debug!(ip = %self.address, %error, "answering ARP failed");
             }
 
             // After the announcement, so that the clients' responses reach this host.
@@ -282,11 +298,12 @@ impl AddressAnnouncer {
                     .and_then(ConflictDetector::conflicting_host),
             );
 
-            // The schedules below do not cover three cases, which need frequent polling. A blocked
+            // The schedules below do not cover four cases, which need frequent polling. A blocked
             // address may be unblocked at any moment, and that does not wake this thread. A round
             // of tickle ACKs sends only one batch per pass. A suspected conflict needs a further
-            // probe to confirm it.
+            // probe to confirm it. An ARP request that the kernel ignores waits for this thread.
             let is_busy = !unblocked
+                || responder.is_some()
                 || tickling.is_sending()
                 || detector.as_ref().is_some_and(ConflictDetector::has_suspect);
 
@@ -304,6 +321,24 @@ impl AddressAnnouncer {
             });
         }
         report_conflict(None); // the next holder probes again
+    }
+
+    /// Returns the running responder or a new one, if the kernel needs that help.
+    fn arp_responder(&self, running: Option<ArpResponder>) -> Option<ArpResponder> {
+        let IpAddr::V4(address) = self.address else {
+            return None;
+        };
+        if !ignores_other_networks(&self.interface) {
+            return None;
+        }
+
+        running.or_else(|| {
+            let opened = ArpResponder::open(address, self.index, self.hardware?);
+            let warn = |error: &io::Error| {
+                tracing::warn!(ip = %address, %error, "cannot answer ARP; set `arp_ignore` to 1");
+            };
+            opened.inspect_err(warn).ok()
+        })
     }
 
     fn open_detector(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {

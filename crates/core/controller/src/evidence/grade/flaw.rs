@@ -52,6 +52,10 @@ pub(crate) enum Evidence {
     Route,
     /// The verdicts on the upstreams of its site.
     Site,
+    /// A standby fails the test of a part that the owner passes.
+    Takeover,
+    /// The test of a part fails, but that neither causes a move nor hinders one.
+    Warning,
 }
 
 impl Evidence {
@@ -76,7 +80,9 @@ impl Evidence {
             Self::Loss => DisabledRule::LossIgnored,
             Self::Unable => DisabledRule::UnableOwnerStays,
             Self::Upstreams | Self::Route => DisabledRule::OwnProbesIgnored,
-            Self::Files | Self::Program | Self::Site => return false,
+            Self::Files | Self::Program | Self::Site | Self::Takeover | Self::Warning => {
+                return false;
+            }
         };
         rule.is_seeded()
     }
@@ -148,7 +154,7 @@ impl Flaw {
     /// Whether the node itself is at fault. The health of a site has its own safety rule and alarm.
     pub(crate) fn is_node_fault(&self) -> bool {
         self.grade.is_impaired_or_dead()
-            && self.evidence != Evidence::Site
+            && !matches!(self.evidence, Evidence::Site | Evidence::Warning)
             && self.impact != Impact::Unconfirmed
     }
 }

@@ -8,6 +8,8 @@
 //! `Silent` if it has worked before, and `Unreached` if it never has. A *bad* path has worked
 //! before, and is now silent or loses large probes.
 
+mod successes;
+
 use super::flaw::{Evidence, Flaw, Grade, Impact};
 use super::observer::{Distance, Observer, Probe};
 use super::private_ports;
@@ -586,13 +588,16 @@ impl<'a> Outside<'a> {
                     .any(|probe| self.judge_owner_probe(probe).is_some()))
     }
 
-    /// Whether an observer or a client reaches the owner through a router now.
+    /// Whether an observer or a client reaches the owner through a router now, and gets its replies
+    /// by the clients' route.
     pub(super) fn passes_router(&self) -> bool {
-        let is_probed = self
-            .port_probes()
-            .any(|probe| self.reached_from(probe) == Some(Distance::BeyondRouter));
-        self.holder.is_some()
-            && (is_probed || self.has_traffic(Probe::Large, FRESH_TRAFFIC_AGE_MAX))
+        let Some((owner, seen)) = self.holder else {
+            return false;
+        };
+
+        let probers = self.far_probers_of(owner);
+        let is_probed = probers.iter().any(|it| !seen.way.detours.contains(it));
+        is_probed || self.has_traffic(Probe::Large, FRESH_TRAFFIC_AGE_MAX)
     }
 
     /// Whether clients still get data where the probes behind a flaw fail.
@@ -651,18 +656,6 @@ impl<'a> Outside<'a> {
             OutsideView::Silent { .. } => it.silent_since,
         });
         times.max()
-    }
-
-    /// Returns the ports that no probe reaches at any of a standby's own addresses.
-    pub(crate) fn untested_ports(&self, node: NodeId) -> Vec<u16> {
-        let is_reached = |port: u16| {
-            let reaches =
-                |it: &Observer<'_>| it.at_host(node, Probe::Port(port)) == PathQuality::Good;
-            self.observers.iter().any(reaches)
-                || private_ports::is_reached(&self.view, self.ip, node, port)
-        };
-        let ports = self.ip.ports.iter().copied();
-        ports.filter(|port| !is_reached(*port)).collect()
     }
 
     /// Whether any observer or client reaches the owner.

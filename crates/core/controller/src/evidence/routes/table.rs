@@ -120,7 +120,7 @@ impl RouteTable {
     }
 
     /// Returns the HTTP and TCP routes that the clients of an address can meet.
-    pub(super) fn routes_at(&self, ip: &FloatingIpSpec) -> impl Iterator<Item = &RouteId> {
+    pub(crate) fn routes_at(&self, ip: &FloatingIpSpec) -> impl Iterator<Item = &RouteId> {
         self.routes.keys().filter(|route| self.is_at(ip, route))
     }
 

@@ -70,6 +70,10 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
             kind: FaultKind::RedisEndpoint,
             ..
         } => "The programs on that host cannot use Redis.",
+        Alarm::NodeDegraded {
+            kind: FaultKind::Part,
+            ..
+        } => "The clients of that node may fail, now or after a failover.",
         Alarm::NodeDegraded { .. } => {
             "That node may fail some clients, and is the last choice in a failover."
         }

@@ -262,7 +262,9 @@ fn an_operator_clears_the_warning_and_the_route_is_untested_again() {
     let mut cluster = routed();
     let is_untested = |cluster: &Cluster| {
         let lines = &summary(cluster).untested[&ip()];
-        lines.iter().any(|line| line.contains("route to sbg-1"))
+        lines
+            .iter()
+            .any(|line| line.contains("move of the address at sbg-1"))
     };
     assert!(is_untested(&cluster));
     fail_and_return(&mut cluster, SBG_1);
@@ -368,7 +370,9 @@ fn a_port_that_is_closed_at_every_private_address_is_only_untested() {
     assert_eq!(summary.headline, Headline::Ready);
     let untested = &summary.untested[&ip()];
     assert!(
-        untested[0].contains("gra-2: no probe reaches port 80"),
+        untested
+            .iter()
+            .any(|line| line.starts_with("port 80 at gra-2")),
         "{untested:?}"
     );
 }

@@ -162,7 +162,7 @@ fn a_failing_provider_is_a_warning_with_its_cause_and_is_retried_hourly() {
     let warnings_before = warnings(&cluster);
     let (_, why) = warnings_before.iter().find(|it| it.0 == SBG_1).unwrap();
     assert!(why.contains("the destination refused the route"), "{why}");
-    assert!(matches!(headline(&cluster), Headline::Problems(_)));
+    assert_eq!(headline(&cluster), Headline::NoFailover);
 
     cluster.proposed.clear();
     cluster.run(30 * SECOND);
@@ -341,4 +341,26 @@ fn a_node_that_cannot_hold_the_spare_is_a_warning_only_while_that_lasts() {
     cluster.adjust_report = |_| ();
     cluster.run(5 * SECOND);
     assert_eq!(warnings(&cluster), []);
+}
+
+#[test]
+fn no_rehearsal_passes_while_the_provider_refuses_every_move() {
+    let mut cluster = rehearsed();
+    let passed_at = |cluster: &Cluster| {
+        let result = cluster.core.state.move_result(&spare(), GRA_2);
+        result.unwrap().passed_at
+    };
+    let before = passed_at(&cluster);
+
+    cluster.spare_provider.refuses = true;
+    rehearse(&mut cluster);
+    cluster.run(ROUND);
+    assert_eq!(passed_at(&cluster), before, "the route has never left");
+    assert_eq!(headline(&cluster), Headline::NoFailover);
+
+    cluster.spare_provider.refuses = false;
+    rehearse(&mut cluster);
+    cluster.run(ROUND);
+    assert!(passed_at(&cluster) > before);
+    assert_eq!(headline(&cluster), Headline::Ready);
 }

@@ -160,6 +160,15 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
         say("grade", format!("{node_name}: {grade}{cause}"));
     }
 
+    for proof in &explained.proofs {
+        let head = if proof.has_failed() {
+            "FAILED"
+        } else {
+            &proof.finding
+        };
+        say(head, proof.text());
+    }
+
     if let Some(tolerated) = explained.tolerated_failures {
         let failures = if tolerated == 1 {
             "failure"
@@ -262,6 +271,15 @@ fn to_json(explained: &v1::Explanation) -> Value {
             "grade": (!candidate.grade.is_empty()).then_some(&candidate.grade),
             "grade_cause": (!candidate.grade_cause.is_empty()).then_some(&candidate.grade_cause),
             "grade_age_ms": candidate.grade_age_ms,
+        })).collect::<Vec<_>>(),
+        "proofs": explained.proofs.iter().map(|proof| json!({
+            "node": proof.node_name,
+            "kind": proof.kind,
+            "part": proof.part,
+            "finding": proof.finding,
+            "age_ms": proof.age_ms,
+            "why": (!proof.why.is_empty()).then_some(&proof.why),
+            "remedy": (!proof.remedy.is_empty()).then_some(&proof.remedy),
         })).collect::<Vec<_>>(),
         "tolerated_failures": explained.tolerated_failures,
     })

@@ -347,8 +347,14 @@ impl<'a> StatusScreen<'a> {
             1 => "; tolerates 1 more failure".to_owned(),
             count => format!("; tolerates {count} more failures"),
         });
+        let untested = self.health.truths.iter().map(|it| it.untested.len()).sum();
+        let untested = match untested {
+            0_usize => String::new(),
+            1 => "; 1 part is untested".to_owned(),
+            count => format!("; {count} parts are untested"),
+        };
         text.push_str(&format!(
-            "cluster {}, revision {}; {leader} leads{tolerates}\n",
+            "cluster {}, revision {}; {leader} leads{tolerates}{untested}\n",
             self.state.cluster, self.view.newest.revision
         ));
 
@@ -546,6 +552,7 @@ impl<'a> StatusScreen<'a> {
         }
 
         for untested in &truth.untested {
+            let untested = twinsite_diagnostics::one_line(untested);
             text.push_str(&format!("  untested   {untested}\n"));
         }
 

@@ -4,6 +4,7 @@
 // `twinsite deploy` installs puts this file in its place by itself.
 'use strict';
 
+const crypto = require('crypto');
 const dgram = require('dgram');
 const fs = require('fs');
 const http = require('http');
@@ -123,10 +124,14 @@ if (ENDPOINT) ask();
 // The last port of this instance answers nodes that ask whether media reaches it. Never with more than was asked.
 /** @param {string} question @param {string} sender */
 function probeAnswer(question, sender) {
-  const asked = /^twinsite-(media|stale) 1 [0-9a-f]{16}(?= *$)/.exec(question);
+  const asked = /^twinsite-(media|stale|cookies) 1 ([0-9a-f]{16})(?= *$)/.exec(question);
   if (!asked) return null;
   if (asked[1] === 'media') return `${asked[0]} ${UPSTREAM}`;
   if (!NODES.split(', ').includes(sender)) return null;
+  // The nodes compare the instances' cookie secrets by a digest.
+  if (asked[1] === 'cookies') {
+    return `${asked[0]} ${crypto.createHmac('sha256', asked[2]).update(String(cookieSecret)).digest().readUIntBE(0, 6)}`;
+  }
   // Milliseconds since a participant got an address that no longer works. Later ones need not reconnect.
   const stale = [ ...handedOut ].filter(([ address ]) => address !== SITE_ADDRESS && address !== announcedIp());
   return `${asked[0]} ${Math.floor(1000 * (process.uptime() - Math.max(0, ...stale.map(([ , at ]) => at))))}`;

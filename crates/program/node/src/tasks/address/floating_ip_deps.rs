@@ -14,7 +14,7 @@ use twinsite_cluster_tasks::{FloatingIpDeps, GuardianApi};
 use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::{
     AddressProvider, AddressProviderError, Admission, ConnectionAcceptor, Entrance, Lease,
-    Loopback, Netlink, RoutedAddress, ServePermit, install_rules, take_over,
+    Loopback, Netlink, RoutedAddress, ServePermit, install_rules, is_assigned_by_host, take_over,
 };
 use twinsite_guardian::{GuardianError, HeldAddress};
 use twinsite_model::spec::{FloatingIpSpec, OnQuorumUnknown};
@@ -179,8 +179,17 @@ pub(crate) fn prepare_host(loaded: &HostConfig) -> Result<(), AddressProviderErr
         .iter()
         .filter(|ip| may_hold(loaded, ip) && is_managed(ip))
     {
-        if let Some((address, interface)) = ip.address.zip(loaded.node.interface(ip)) {
-            take_over(&ip.name, address, &interface)?;
+        let Some((address, interface)) = ip.address.zip(loaded.node.interface(ip)) else {
+            continue;
+        };
+
+        match take_over(&ip.name, address, &interface) {
+            // An exit would not remove the address, but would cost the cluster a vote. The checks of
+            // this host tell the leader that it must not get the address.
+            Err(error) if is_assigned_by_host(address, &interface) => {
+                tracing::error!(ip = %ip.name, %error, "this node cannot own a floating IP");
+            }
+            prepared => prepared?,
         }
     }
     Ok(())

@@ -4,6 +4,7 @@
 mod host_load;
 mod sender;
 mod traffic;
+mod ways;
 
 pub(crate) use sender::KernelProbeSender;
 pub(crate) use traffic::LastTraffic;
@@ -11,26 +12,29 @@ pub(crate) use traffic::LastTraffic;
 use super::listening::local_ports;
 use crate::tasks::shared::NodeShared;
 use host_load::HostLoad;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 use traffic::TrafficMeter;
 use twinsite_cluster_tasks::{HostNetwork, HostSurvey};
+use twinsite_controller::report::WayView;
 use twinsite_floating_ip::{
     ClientPath, NetworkReading, host_networks, is_beyond_router, local_address,
     own_hardware_addresses, public_addresses,
 };
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
-use twinsite_model::{ClusterSpec, InterfaceName, NodeId};
+use twinsite_model::{ClusterSpec, FloatingIpName, InterfaceName, NodeId, State};
 use twinsite_node_config::config::NodeConfig;
 use twinsite_proxy::OwnNetworks;
+use ways::SegmentProbes;
 
 pub(in crate::tasks) struct KernelNetwork {
     shared: Arc<NodeShared>,
     config: NodeConfig,
     load: HostLoad,
     traffic: TrafficMeter,
+    segments: SegmentProbes,
 }
 
 impl KernelNetwork {
@@ -40,6 +44,7 @@ impl KernelNetwork {
             config,
             load: HostLoad::default(),
             traffic: TrafficMeter::default(),
+            segments: SegmentProbes::default(),
         }
     }
 
@@ -156,6 +161,28 @@ impl HostNetwork for KernelNetwork {
             reading.client_path(address, interface.as_ref().map(InterfaceName::as_str))
         };
         ips.iter().map(read).collect()
+    }
+
+    fn ways(
+        &mut self,
+        state: &State,
+        ips: &[&FloatingIpSpec],
+    ) -> BTreeMap<FloatingIpName, WayView> {
+        let me = self.shared.node.me;
+        let frames = self.segments.poll(state, &self.config, me, ips);
+        let mut reading = NetworkReading::default();
+
+        let views = ips.iter().zip(frames).filter_map(|(ip, exchanges_frames)| {
+            let address = ip.address.or_else(|| self.main_address(ip))?;
+            let ports = local_ports(state.spec.as_ref()?, ip, me);
+            let view = WayView {
+                exchanges_frames,
+                detours: ways::detours(&self.shared, state, &mut reading, address),
+                has_stalled_handshakes: self.traffic.has_stalled_handshakes(&ports),
+            };
+            Some((ip.name.clone(), view))
+        });
+        views.collect()
     }
 
     fn measure_traffic(&mut self, ips: &[&FloatingIpSpec]) {

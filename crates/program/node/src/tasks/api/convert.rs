@@ -4,8 +4,8 @@ use std::time::Duration;
 use twinsite_api::convert::{kind_to_pb, owner_to_pb, reason_to_pb, step_to_pb};
 use twinsite_api::{ApiError, ErrorReason, v1};
 use twinsite_controller::{
-    Explanation, Forecast, NoMoveReason, OperatorRefusal, OwnerExplanation, Plan, RuleResult,
-    WaitReason,
+    Explanation, Finding, Forecast, NoMoveReason, OperatorRefusal, OwnerExplanation, Plan, Proof,
+    RuleResult, WaitReason,
 };
 use twinsite_model::{NodeId, Refusal, State};
 
@@ -51,6 +51,26 @@ pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
             })
             .collect(),
         tolerated_failures: explained.tolerated_failures,
+        proofs: explained.proofs.iter().map(|it| proof(state, it)).collect(),
+    }
+}
+
+fn proof(state: &State, proof: &Proof) -> v1::Proof {
+    let (finding, age, why, remedy) = match &proof.finding {
+        Finding::Proved(age) => ("proved", Some(*age), "", ""),
+        Finding::Failed(why) => ("failed", None, why.as_str(), ""),
+        Finding::Untested(gap) => ("untested", None, gap.why.as_str(), gap.remedy),
+    };
+
+    v1::Proof {
+        node: proof.node.0,
+        node_name: state.node_name(proof.node),
+        kind: proof.part.kind().to_owned(),
+        part: proof.part.to_string(),
+        finding: finding.to_owned(),
+        age_ms: age.map(millis),
+        why: why.to_owned(),
+        remedy: remedy.to_owned(),
     }
 }
 
@@ -70,6 +90,7 @@ pub(crate) fn without_quorum(explanation: v1::Explanation, why: String) -> v1::E
         }),
         quiet: vec![quiet],
         candidates: Vec::new(),
+        proofs: Vec::new(),
         ..explanation
     }
 }

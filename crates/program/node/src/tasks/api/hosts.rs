@@ -5,12 +5,12 @@ use crate::tasks::address::listening::local_ports;
 use crate::tasks::address::preflight::{eligible_ips, taken_ports};
 use crate::tasks::host_setup::{firewall, ports};
 use crate::tasks::monitor::notifications::{local_targets, test_message};
+use crate::tasks::monitor::parts::DigestKey;
 use crate::tasks::shared::NodeShared;
 use crate::tasks::transit::direct;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -28,8 +28,6 @@ use twinsite_proxy::{CertificateFinding, check_certificates};
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same, if the node also sends notifications.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(40);
-/// Number of directory entries of a route that are compared. A larger tree is not compared.
-const ENTRIES_MAX: usize = 5_000;
 
 impl NodeBackend {
     /// Asks all hosts at once, and returns each one's report or the reason why it has none. The
@@ -216,13 +214,10 @@ fn inspect(
     // A fault that exists already must not block a repair, or an unrelated change.
     new_obstacles.retain(|ip, why| present_obstacles.get(ip) != Some(why));
 
-    // The digests let the caller find hosts whose static files differ. A witness serves none.
-    // The check of a `wanted` specification does not use the digests.
+    // A witness serves no files, and the check of a `wanted` specification compares none.
     let compares_files = shared.proxy.is_some() && wanted.is_none();
-    let routes: &[_] = if compares_files { &spec.routes } else { &[] };
-    let roots = routes
-        .iter()
-        .filter_map(|route| Some((route.name.as_str(), &*route.files.as_ref()?.root)));
+    let route_files = compares_files.then(|| route_digests(shared, spec));
+
     // An external monitor that gets this node's heartbeats counts as a notification target.
     let heartbeat = config
         .notify
@@ -250,7 +245,7 @@ fn inspect(
             .chain(heartbeat)
             .collect(),
         credentials: credentials(shared, config),
-        route_files: route_digests(roots, digest).collect(),
+        route_files: route_files.unwrap_or_default(),
         setup_problems: unusable_targets(shared, config, spec)
             .chain(missing_vote(shared, spec))
             .chain(no_relay)
@@ -414,96 +409,14 @@ fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<St
     found.collect()
 }
 
-/// Returns the digest of each route's folder. Many routes may share a folder, and the report has a
-/// deadline.
-fn route_digests<'r>(
-    roots: impl Iterator<Item = (&'r str, &'r Path)>,
-    mut digest: impl FnMut(&Path) -> Option<String>,
-) -> impl Iterator<Item = (String, String)> {
-    let mut known = BTreeMap::new();
-    roots.filter_map(move |(route, root)| {
-        Some((
-            route.to_owned(),
-            known.entry(root).or_insert_with(|| digest(root)).clone()?,
-        ))
-    })
-}
-
-/// Returns a digest of the names and sizes of the files below a directory; `None` if it is
-/// unreadable or too large.
-fn digest(root: &Path) -> Option<String> {
-    let mut folders = vec![root.to_owned()];
-    let mut files = BTreeMap::new();
-    let mut entries = 0;
-    while let Some(folder) = folders.pop() {
-        for entry in folder.read_dir().ok()?.flatten() {
-            entries += 1;
-            if entries > ENTRIES_MAX {
-                return None;
-            }
-
-            let metadata = entry.metadata().ok()?;
-            if metadata.is_dir() {
-                folders.push(entry.path());
-            } else {
-                files.insert(
-                    entry.path().strip_prefix(root).ok()?.to_owned(),
-                    metadata.len(),
-                );
-            }
-        }
-    }
-
-    Some(format!(
-        "{:08x}",
-        crc32c::crc32c(&serde_json::to_vec(&files).ok()?)
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::fs;
-
-    #[test]
-    fn a_folder_of_many_routes_is_read_once() {
-        let roots = [
-            ("a", "/www"),
-            ("b", "/large"),
-            ("c", "/www"),
-            ("d", "/large"),
-        ];
-
-        let mut reads = 0;
-        let digests = route_digests(
-            roots
-                .into_iter()
-                .map(|(route, root)| (route, Path::new(root))),
-            |root| {
-                reads += 1;
-                (root == Path::new("/www")).then(|| "digest".to_owned())
-            },
-        );
-        assert_eq!(
-            digests.map(|(route, _)| route).collect::<Vec<_>>(),
-            ["a", "c"]
-        );
-        assert_eq!(reads, 2);
-    }
-
-    #[test]
-    fn a_digest_follows_names_and_sizes_in_any_place() {
-        let of = |files: &[(&str, &str)]| {
-            let root = tempfile::tempdir().unwrap();
-            fs::create_dir(root.path().join("js")).unwrap();
-            for (name, text) in files {
-                fs::write(root.path().join(name), text).unwrap();
-            }
-            digest(root.path()).unwrap()
-        };
-        let usual = of(&[("index.html", "a"), ("js/app.js", "b")]);
-        assert_eq!(of(&[("js/app.js", "b"), ("index.html", "a")]), usual);
-        assert_ne!(of(&[("index.html", "a"), ("js/app.js", "longer")]), usual);
-        assert_ne!(of(&[("index.html", "a")]), usual);
-    }
+/// Returns the digest of each route's files, by which the caller finds hosts that differ.
+fn route_digests(shared: &NodeShared, spec: &ClusterSpec) -> HashMap<String, String> {
+    let digests = shared
+        .file_digests
+        .of_roots(spec, &DigestKey::of(shared, spec));
+    let of_routes = spec.routes.iter().filter_map(|route| {
+        let digest = digests.get(&route.files.as_ref()?.root)?;
+        Some((route.name.to_string(), format!("{digest:016x}")))
+    });
+    of_routes.collect()
 }

@@ -87,6 +87,7 @@ impl HostObservations for ObservationSources {
             announced,
             redis: self.shared.redis.view(self.permits.as_ref()),
             certificate: self.shared.credentials.view(),
+            parts: self.shared.parts.lock().clone(),
         }
     }
 

@@ -15,7 +15,7 @@ use twinsite_cluster_tasks::InstanceClient;
 use twinsite_connector::ConnectTarget;
 use twinsite_health::{AnnouncedPage, AnnouncementPoller};
 use twinsite_model::{ClusterSpec, UpstreamName};
-use twinsite_node_config::config::{HostConfig, NodeConfig};
+use twinsite_node_config::config::{HostConfig, NodeConfig, default_announced_file};
 
 /// Host names that sites announce instead of their addresses.
 #[derive(Debug, Clone, Default)]
@@ -162,11 +162,20 @@ pub(crate) struct AnnouncementFiles {
 impl InstanceClient for AnnouncementFiles {
     async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<ReconcileResult>> {
         let files = self.announced.files.lock().clone();
+        let mut defaults = files
+            .iter()
+            .filter(|(name, file)| **file == default_announced_file(name));
+        let default_folder = defaults
+            .find_map(|(_, file)| file.parent())
+            .map(PathBuf::from);
         let mut announcer = Announcer::new(files.into_iter().collect());
         let name = self.announced.names.of(wanted.address);
         let text = name.clone().unwrap_or_else(|| wanted.address.to_string());
-        let written =
-            tokio::task::spawn_blocking(move || announcer.reconcile(&wanted, name.as_deref()));
+        let written = tokio::task::spawn_blocking(move || {
+            // A node that runs without its unit lacks this folder. The write reports any failure.
+            drop(default_folder.map(std::fs::create_dir_all));
+            announcer.reconcile(&wanted, name.as_deref())
+        });
         let done = written.await.ok()?; // fails only during process shutdown
 
         for delivered in done.iter().filter(|delivered| delivered.result.is_ok()) {

@@ -86,6 +86,7 @@ impl HostObservations for SimObservations {
 
         let announced = self.announced.borrow();
         HostFacts {
+            parts: None,
             format_held_until: None,
             certificate_fault: None,
             version: "sim",

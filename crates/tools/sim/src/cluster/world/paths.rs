@@ -16,9 +16,10 @@ use twinsite_cluster_tasks::{
     ProbeTarget, Responder,
 };
 use twinsite_consensus::AsyncRuntime;
+use twinsite_controller::report::WayView;
 use twinsite_floating_ip::ClientPath;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{ClusterName, ClusterSpec, Incarnation, NodeId};
+use twinsite_model::{ClusterName, ClusterSpec, FloatingIpName, Incarnation, NodeId, State};
 
 /// Maximum one-way delay of a probe.
 const WAY_MAX: Duration = Duration::from_millis(20);
@@ -97,6 +98,11 @@ impl HostNetwork for SimNetwork {
             _ => ClientPath::Good,
         };
         vec![path; ips.len()]
+    }
+
+    /// The simulated network has neither frames nor a second route.
+    fn ways(&mut self, _: &State, _: &[&FloatingIpSpec]) -> BTreeMap<FloatingIpName, WayView> {
+        BTreeMap::new()
     }
 
     /// The observations derive the traffic from the obstacles.

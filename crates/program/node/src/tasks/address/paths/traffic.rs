@@ -1,5 +1,5 @@
-//! Finds out when clients beyond the router last acknowledged data. The kernel counts it, so the
-//! proxy has no further work.
+//! Finds out when clients beyond the router last acknowledged data, and whether their handshakes
+//! stall. The kernel counts both, so the proxy has no further work.
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::time::{ClockId, clock_gettime};
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use twinsite_floating_ip::open_connections;
+use twinsite_floating_ip::{open_connections, stalled_handshakes};
 use twinsite_proxy::OwnNetworks;
 
 /// Shortest pause between two readings.
@@ -15,6 +15,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(400);
 /// Ratio of the pause to the processor time of a reading. Many connections lengthen the pause, and
 /// do not raise the load.
 const PAUSE_FACTOR: u32 = 200;
+/// Number of readings of the connections for each one of the handshakes.
+const READINGS_PER_HANDSHAKE_COUNT: u32 = 12;
+/// Number of stalled handshakes that port scans alone rarely reach. The kernel keeps each for a
+/// minute.
+const STALLED_HANDSHAKES_MIN: usize = 8;
 
 /// A lower bound on the time of the last traffic at each port of the floating IPs. Clones share it.
 #[derive(Clone, Default)]
@@ -50,6 +55,9 @@ pub(super) struct TrafficMeter {
     pub(super) networks: OwnNetworks,
     previous: Option<(Instant, Counts)>,
     pause: Duration,
+    readings: u32,
+    /// The local end of each stalled handshake with a client beyond the router.
+    stalled: Vec<SocketAddr>,
 }
 
 impl TrafficMeter {
@@ -57,6 +65,7 @@ impl TrafficMeter {
     pub(super) fn measure(&mut self, ports: &BTreeSet<SocketAddr>, now: Instant) {
         if ports.is_empty() {
             self.previous = None;
+            self.stalled.clear();
             return;
         }
         if let Some((read_at, _)) = &self.previous
@@ -82,6 +91,26 @@ impl TrafficMeter {
                 .collect(),
         );
         self.pause = PAUSE_MIN.max(processor_time().saturating_sub(before) * PAUSE_FACTOR);
+
+        self.readings = self.readings.wrapping_add(1);
+        if self.readings.is_multiple_of(READINGS_PER_HANDSHAKE_COUNT) {
+            self.count_handshakes(ports);
+        }
+    }
+
+    fn count_handshakes(&mut self, ports: &BTreeSet<SocketAddr>) {
+        let addresses = ports.iter().map(SocketAddr::ip).collect();
+        let stalled = stalled_handshakes(&addresses)
+            .unwrap_or_default()
+            .into_iter();
+        let of_clients = stalled.filter(|(_, client)| self.is_routed(*client));
+        self.stalled = of_clients.map(|(local, _)| local).collect();
+    }
+
+    /// Whether many clients have got no further than their handshake at these ports.
+    pub(super) fn has_stalled_handshakes(&self, ports: &[SocketAddr]) -> bool {
+        let stalled = self.stalled.iter().filter(|local| ports.contains(local));
+        stalled.count() >= STALLED_HANDSHAKES_MIN
     }
 
     /// Notes the ports with new acknowledgements. Those came at some time after the former reading.
