@@ -291,6 +291,7 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
     /// Tells the peer which voter takes over the leadership. That voter stands at once.
     pub(crate) async fn request_election(
         &self,
+        lane: RaftTrafficClass,
         request: TransferLeaderRequest<Types<RT>>,
         ttl: Duration,
     ) -> Result<TransferLeaderResponse<Types<RT>>, RPCError<Types<RT>>> {
@@ -300,10 +301,7 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
             last: request.last_log_id().map(wire::from_log_id),
         };
 
-        match self
-            .call(RaftTrafficClass::Urgent, Ask::Transfer(transfer), ttl)
-            .await
-        {
+        match self.call(lane, Ask::Transfer(transfer), ttl).await {
             Ok(Answer::Transfer(result)) if result.declined.is_empty() => Ok(Ok(())),
             // openraft only prints this error, so the peer's message need not be parsed.
             Ok(Answer::Transfer(_)) => Ok(Err(TransferLeaderError::LogNotFlushed {
@@ -474,7 +472,8 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types<RT>>, RPCError<Types<RT>>> {
         let ttl = self.timeout(option.soft_ttl());
-        self.request_election(request, ttl).await
+        self.request_election(RaftTrafficClass::Urgent, request, ttl)
+            .await
     }
 }
 

@@ -52,7 +52,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
     }
 
-    /// Sends one request to the first other voter of the election order.
+    /// Sends the request to the first other voter of the election order.
     async fn nominate<T: Transport>(&self, network: &Network<RT, T>, timeout: Duration) {
         let metrics = self.raft().metrics().borrow_watched().clone();
         // The status may be older than the metrics, and a follower must not speak for its leader.
@@ -76,8 +76,18 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let last = last.and_then(|matched| matched.get(&self.node().0).copied().flatten());
         let request = TransferLeaderRequest::new(metrics.vote, successor, last);
 
-        // Usually no response arrives, because that is why the quorum is missing.
+        // After a retransmission timeout, TCP holds new data back until an acknowledgement arrives.
+        // That blocks the heartbeats' connections, while the one for entries is usually idle.
         let peer = network.peer(successor, address, RaftTrafficClass::Urgent);
-        drop(peer.request_election(request, timeout).await);
+        let send = |lane| peer.request_election(lane, request.clone(), timeout);
+
+        // Usually no response arrives, because that is why the quorum is missing.
+        drop(
+            join(
+                send(RaftTrafficClass::Urgent),
+                send(RaftTrafficClass::Append),
+            )
+            .await,
+        );
     }
 }
