@@ -119,6 +119,8 @@ struct ConnectionTables {
     connection_logs: BTreeMap<Key, LocalLog>,
     /// Replicas of other nodes' logs.
     copies: BTreeMap<Key, PeerReplica>,
+    /// The addresses whose lease has expired since the last poll of the proxy.
+    just_cut_off: BTreeSet<FloatingIpName>,
 }
 
 #[derive(Default)]
@@ -189,6 +191,9 @@ impl Connections {
     /// clients learn nothing of that, so this node must reset them if it regains the address.
     pub fn note_cut_off(&self, ip: &FloatingIpName) {
         let mut known = self.lock();
+        // The newest connections reach the log only with the next poll.
+        known.just_cut_off.insert(ip.clone());
+
         let logs = known.connection_logs.iter_mut();
         for (_, own) in logs.filter(|((name, _), own)| name == ip && own.connection_log.len() > 0) {
             own.cut_off = own.connection_log.connections().collect();
@@ -223,6 +228,7 @@ impl Connections {
 
     fn record(&self, changed: ChangedConnections, now: BootTime) {
         let mut known = self.lock();
+        let is_cut_off = known.just_cut_off.contains(&changed.ip);
         let own = known
             .connection_logs
             .entry((changed.ip, changed.token))
@@ -231,12 +237,16 @@ impl Connections {
         for (connection, is_open) in changed.connections {
             if !own.connection_log.record(connection, is_open) {
                 metrics::counter!("twinsite_connections_left_out_total").increment(1);
+            } else if is_open && is_cut_off {
+                own.cut_off.push(connection);
             }
         }
     }
 
+    /// Ends a poll of the proxy.
     fn record_served(&self, served: Vec<Key>, now: BootTime) {
         let mut known = self.lock();
+        known.just_cut_off.clear();
         for key in served {
             if let Some(own) = known.connection_logs.get_mut(&key) {
                 own.served_at = now;

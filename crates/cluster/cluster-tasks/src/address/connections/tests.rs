@@ -318,6 +318,24 @@ fn lookup_returns_older_tokens_and_eviction_keeps_the_newest() {
 
 /// A node that regains an address also resets the connections that it had under an older token.
 #[test]
+fn an_expired_lease_also_cuts_off_the_connections_of_the_next_poll() {
+    let connections = Connections::default();
+    let poll = |opened| {
+        connections.record(changed(vec![(connection(opened), true)]), BootTime(SOON));
+        connections.record_served(Vec::new(), BootTime(SOON));
+    };
+
+    poll(1);
+    connections.note_cut_off(&public());
+    poll(2);
+    poll(3);
+    assert_eq!(
+        connections.before(&public(), token(1)),
+        [1, 2].map(connection)
+    );
+}
+
+#[test]
 fn lookup_includes_local_connections_under_older_tokens() {
     let connections = Connections::default();
     connections.record(

@@ -71,8 +71,8 @@ pub(crate) struct HostRelay {
     pub(crate) credentials: LiveCredentials,
     /// Cancelled when routed addresses must stop accepting new connections.
     pub(crate) closing: CancellationToken,
-    /// Set while new clients of routed addresses wait for a successor.
     connections: Connections,
+    /// Set while new clients of routed addresses wait for a successor.
     hold: Arc<Mutex<Option<HandshakeHold>>>,
     me: NodeId,
     spec: Arc<ArcSwap<ClusterSpec>>,
