@@ -43,8 +43,8 @@ impl TwoSites {
     fn load_config(&self, host: &str, instance: &str, cookie_secret: &str) {
         let start = format!(
             "kill $(cat {instance}.pid) || true
-             twinsite render config-js {instance} --spec meet/cluster.toml |
-               sed 's/^const SHARED_COOKIE_SECRET = [^;]*/const SHARED_COOKIE_SECRET = null/' >{instance}.js
+             twinsite render config-js {instance} --cluster meet/cluster.toml >{instance}.js || exit
+             sed -i 's/^const SHARED_COOKIE_SECRET = [^;]*/const SHARED_COOKIE_SECRET = null/' {instance}.js
              COOKIE_SECRET={cookie_secret} setsid node -e \
                \"require('./{instance}.js'); setInterval(() => {{}}, 1000)\" >/dev/null 2>&1 &
              echo $! >{instance}.pid"

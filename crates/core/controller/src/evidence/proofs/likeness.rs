@@ -58,6 +58,12 @@ pub(super) fn certificate(candidate: &Candidate<'_>, name: &str) -> Test {
         (None, Some(other)) => Test::Fails(format!(
             "it has no valid certificate for {name}; copy the chain and the key from {other}"
         )),
+        (Some(_), Some(other)) if has_other_private_authority(candidate, name) => {
+            Test::Fails(format!(
+                "its certificate for {name} and that of {other} lead to different private \
+                 authorities; give both hosts the chain that clients trust"
+            ))
+        }
         (Some(_), Some(other)) => Test::Fails(format!(
             "clients that accept {other} would refuse its certificate for {name}; give it the \
              whole chain of the same authority"
@@ -68,6 +74,18 @@ pub(super) fn certificate(candidate: &Candidate<'_>, name: &str) -> Test {
             "add the name to a certificate",
         )),
     }
+}
+
+/// Whether the chains of a candidate and the owner are private, and share no issuer. Only the clients
+/// know which of them is wrong.
+pub(super) fn has_other_private_authority(candidate: &Candidate<'_>, name: &str) -> bool {
+    let chains = [Some(*candidate), candidate.owner()].map(|it| chain(it?.parts()?, name));
+    let [Some(own), Some(of_owner)] = chains else {
+        return false;
+    };
+
+    let shares_issuer = own.issuers.iter().any(|it| of_owner.issuers.contains(it));
+    !own.is_public && !of_owner.is_public && !shares_issuer
 }
 
 /// Returns the digests of a part at a candidate and at the owner, if their keys are the same.
@@ -97,7 +115,8 @@ pub(super) fn files(candidate: &Candidate<'_>, root: &str) -> Test {
     match compared_digests(candidate, &Part::Files(root.to_owned())) {
         [Some(own), Some(of_owner)] if own == of_owner => candidate.probed(),
         [Some(_), Some(_)] => Test::Fails(format!(
-            "its files in {root} differ from those of the owner; copy them to all hosts"
+            "its files in {root} and those of the owner differ; find the right ones, and give them \
+             to all hosts, readable for the node"
         )),
         _ => Test::Untestable(Gap::new(
             "a host cannot read them, or has more than 5,000",

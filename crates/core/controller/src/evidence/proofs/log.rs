@@ -171,9 +171,12 @@ const fn failure_delay(part: &Part) -> Duration {
 }
 
 /// A standby's link, certificate and media fail their tests only where the owner's pass, so a move
-/// would harm the clients. Other files or cookies may be the very purpose of a move.
+/// would harm the clients. Other files, cookies or authorities may be the very purpose of a move.
 fn evidence(candidate: &Candidate<'_>, part: &Part) -> Evidence {
-    let harms_clients = matches!(part, Part::Link | Part::Name(_) | Part::Media);
+    let harms_clients = match part {
+        Part::Name(name) => !likeness::has_other_private_authority(candidate, name),
+        _ => matches!(part, Part::Link | Part::Media),
+    };
     if harms_clients && !candidate.is_owner() {
         Evidence::Takeover
     } else {

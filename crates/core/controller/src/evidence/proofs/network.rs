@@ -157,13 +157,20 @@ pub(super) fn way_to_move(candidate: &Candidate<'_>) -> Test {
         Reach::Routed | Reach::Name => {}
     }
 
-    let is_refused = provider_calls::unable(view, &ip.name).next().is_some();
-    if let Some(why) = provider_calls::unmovable(view, ip).filter(|_| is_refused) {
+    // A rehearsal meets a revoked right sooner than the periodic check of the credentials does.
+    let spare = view.spec.spare_for(ip);
+    let mut refusals = [Some(*ip), spare]
+        .into_iter()
+        .flatten()
+        .filter_map(|moved| {
+            let is_refused = provider_calls::unable(view, &moved.name).next().is_some();
+            provider_calls::unmovable(view, moved).filter(|_| is_refused)
+        });
+    if let Some(why) = refusals.next() {
         return Test::Fails(why);
     }
 
     // A spare's first place may be where its route led anyway, and such a move has no time.
-    let spare = view.spec.spare_for(ip);
     let rehearsal = spare.and_then(|spare| view.state.move_result(&spare.name, node));
     let rehearsal = rehearsal.filter(|result| result.took.is_some());
     let results = [rehearsal, view.state.move_result(&ip.name, node)];

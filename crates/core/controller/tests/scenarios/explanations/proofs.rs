@@ -179,6 +179,16 @@ fn standbys_need_each_name_and_the_whole_chain() {
 }
 
 #[test]
+fn an_owner_with_another_private_authority_hinders_no_move() {
+    let forecast = assert_fails(SBG_1, &Part::Name(NAME.to_owned()), |report| {
+        at(&[GRA_1], report, |it| {
+            parts(it).chains.get_mut(NAME).unwrap().issuers = vec![3];
+        });
+    });
+    assert!(is_possible(&forecast));
+}
+
+#[test]
 fn the_media_of_either_site_can_fail() {
     assert_fails(SBG_1, &Part::Media, |report| {
         at(&[GRA_1, GRA_2], report, lose_media);

@@ -364,3 +364,20 @@ fn no_rehearsal_passes_while_the_provider_refuses_every_move() {
     assert!(passed_at(&cluster) > before);
     assert_eq!(headline(&cluster), Headline::Ready);
 }
+
+#[test]
+fn a_right_that_only_a_rehearsal_has_found_revoked_is_a_problem() {
+    let mut cluster = rehearsed();
+    cluster.adjust_report = |report| {
+        if let Some(seen) = report.floating_ips.get_mut(&spare()) {
+            let why = "the provider refused".to_owned();
+            seen.provider = Some(twinsite_controller::ProviderView::Unable { why });
+        }
+    };
+    cluster.run(10 * SECOND);
+    assert_ne!(headline(&cluster), Headline::Ready);
+
+    cluster.adjust_report = |_| ();
+    cluster.run(5 * SECOND);
+    assert_eq!(headline(&cluster), Headline::Ready);
+}

@@ -4,6 +4,7 @@ use super::DigestKey;
 use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -90,7 +91,12 @@ impl Reading {
     }
 }
 
-/// Lists the files below a directory. Hidden files are left out, because they are each host's own.
+/// Whether the proxy serves no file by this name. Such files are each host's own.
+fn is_hidden(name: &OsStr) -> bool {
+    name.as_bytes().starts_with(b".") && name != ".well-known"
+}
+
+/// Lists the files below a directory, except the hidden ones.
 fn files_below(root: &Path) -> Option<BTreeMap<PathBuf, Metadata>> {
     let mut folders = vec![root.to_owned()];
     let mut files = BTreeMap::new();
@@ -98,7 +104,7 @@ fn files_below(root: &Path) -> Option<BTreeMap<PathBuf, Metadata>> {
 
     while let Some(folder) = folders.pop() {
         let all = folder.read_dir().ok()?.flatten();
-        for entry in all.filter(|entry| !entry.file_name().as_bytes().starts_with(b".")) {
+        for entry in all.filter(|entry| !is_hidden(&entry.file_name())) {
             entries += 1;
             if entries > ENTRIES_MAX {
                 return None;
@@ -137,6 +143,7 @@ mod tests {
         assert_eq!(of(&[files[1], files[0], (".release", "1")]), usual);
         assert_ne!(of(&[files[0], ("js/app.js", "c")]), usual);
         assert_ne!(of(&files[..1]), usual);
+        assert_ne!(of(&[files[0], files[1], (".well-known", "1")]), usual);
         assert_ne!(under_key("other", &files), usual);
     }
 }
