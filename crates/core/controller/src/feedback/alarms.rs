@@ -229,8 +229,11 @@ fn add_address_conditions(
 
 /// Returns an alarm for each failed part of the clients' path that no other alarm names.
 fn failed_parts(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<Alarm> {
+    let is_refused = |it: &FloatingIpSpec| provider_calls::unable(view, &it.name).next().is_some();
+    let is_only_spare_refused = !is_refused(ip) && view.spec.spare_for(ip).is_some_and(is_refused);
+
     let has_own_alarm = |part: &Part| match part {
-        Part::Move => true,
+        Part::Move => !is_only_spare_refused,
         Part::Redis => !redis::alarms(view).is_empty(),
         _ => false,
     };
